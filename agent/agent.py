@@ -20,6 +20,8 @@ from nomadpy.agent.vault import feature as vault
 from nomadpy.agent.vault.api_hook import VaultListeners
 from nomadpy.agent.vault.task_vaults import Connect
 from nomadpy.agent.volumes import feature as volumes
+from nomadpy.agent.workers import feature as workers
+from nomadpy.agent.workers.exchange import OpenExchange
 from nomadpy.models.nodes.stats import HostStats
 from nomadpy.rpc.caller import Caller
 from nomadpy.runtime.clock import Clock
@@ -31,6 +33,7 @@ class Overrides(CoreOverrides, frozen=True, kw_only=True):
 
     connect_vault: Connect | None = None
     csi_host: PluginHost | None = None
+    open_worker: OpenExchange | None = None
 
 
 class Extensions(CoreExtensions, frozen=True, kw_only=True):
@@ -80,6 +83,7 @@ class Agent(CoreAgent):
         self.storage = volumes.register(self, self.csi.mounts)
         self.volumes = self.storage.volumes
         self.images = images.register(self, self.storage.backups)
-        run_files.register(self, self.images)
+        files = run_files.register(self, self.images)
+        workers.register(self, files, self._extensions.inside, self._overrides.open_worker)
         self.backup_policy = backups.register(self, self.storage.backups)
         network.register(self)

@@ -10,7 +10,7 @@ from nomadpy.agent.run_files.results import ResultCollector
 from nomadpy.agent.run_files.store import RunFileStore
 
 
-def register(agent: CoreAgent, images: NodeImages) -> None:
+def register(agent: CoreAgent, images: NodeImages) -> RunFileStore:
     """Add the feature to a client. The files share the images' blob store."""
     store = RunFileStore(agent.caller, images, agent.clock, agent.credentials)
     points = agent.extension_points
@@ -19,3 +19,4 @@ def register(agent: CoreAgent, images: NodeImages) -> None:
         points.endpoints.append(LiveStdout(agent.directories.root).serve)
         points.hooks.task_inputs.append(RunFilesHook(store))
         points.results = ResultCollector(store, agent.state, agent.directories.root)
+    return store

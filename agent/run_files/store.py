@@ -57,10 +57,10 @@ class RunFileStore:
         registry.register(run_files.SYNC, lambda _, request: self._sync(request))
         registry.register_stream(run_files.RECEIVE, self._receive)
 
-    async def fetch_inputs(self, alloc_id: str) -> None:
-        """Bring an allocation's inputs into the local store. Raises NomadError."""
+    async def fetch_inputs(self, alloc_id: str, run_id: str = "") -> None:
+        """Bring the inputs of an allocation, or of a worker's run, into the local store. Raises NomadError."""
         node_id, secret_id = self._credentials()
-        request = AllocBlobs(node_id=node_id, secret_id=secret_id, alloc_id=alloc_id)
+        request = AllocBlobs(node_id=node_id, secret_id=secret_id, alloc_id=alloc_id, run_id=run_id)
 
         async def step() -> SyncResult:
             sources = await self._caller.call(run_files.LOCATE, request, timeout_s=LOCATE_TIMEOUT_S)

@@ -75,6 +75,24 @@ def launch_of(child: Job) -> int | None:
     return int(seconds) * SECOND_NS
 
 
+def check_dispatch(rules: ParameterizedJobConfig, payload: bytes, meta: Mapping[str, str]) -> None:
+    """Raise ValidationError unless a job accepts this payload and these parameters."""
+    if len(payload) > MAX_PAYLOAD:
+        raise ValidationError(f"Payload exceeds maximum size; {len(payload)} > {MAX_PAYLOAD}")
+    if rules.payload == "required" and not payload:
+        raise ValidationError("Payload is not provided but required by parameterized job")
+    if rules.payload == "forbidden" and payload:
+        raise ValidationError("Payload provided but forbidden by parameterized job")
+    required, optional = rules.meta_required or [], rules.meta_optional or []
+    unpermitted = sorted(set(meta) - {*required, *optional})
+    if unpermitted:
+        listed = " ".join(unpermitted)
+        raise ValidationError(f"Dispatch request included unpermitted metadata keys: [{listed}]")
+    missing = sorted(set(required) - set(meta))
+    if missing:
+        raise ValidationError(f"Dispatch did not provide required meta keys: [{' '.join(missing)}]")
+
+
 def dispatched(
     parent: Job,
     *,
@@ -98,7 +116,7 @@ def dispatched(
         raise ValidationError(f'Specified job "{parent.id}" is stopped')
     if priority and not 1 <= priority <= 100:
         raise InvalidRequestError("job priority must be between [1, 100]", status=500)
-    _check(rules, payload, meta)
+    check_dispatch(rules, payload, meta)
     name = "-".join(part for part in (prefix, str(now_ns // SECOND_NS), random) if part)
     return msgspec.structs.replace(
         _child(parent, f"{parent.id}{DISPATCH}{name}", now_ns),
@@ -155,20 +173,3 @@ def _child(parent: Job, job_id: str, now_ns: int) -> Job:
         modify_index=0,
         job_modify_index=0,
     )
-
-
-def _check(rules: ParameterizedJobConfig, payload: bytes, meta: Mapping[str, str]) -> None:
-    if len(payload) > MAX_PAYLOAD:
-        raise ValidationError(f"Payload exceeds maximum size; {len(payload)} > {MAX_PAYLOAD}")
-    if rules.payload == "required" and not payload:
-        raise ValidationError("Payload is not provided but required by parameterized job")
-    if rules.payload == "forbidden" and payload:
-        raise ValidationError("Payload provided but forbidden by parameterized job")
-    required, optional = rules.meta_required or [], rules.meta_optional or []
-    unpermitted = sorted(set(meta) - {*required, *optional})
-    if unpermitted:
-        listed = " ".join(unpermitted)
-        raise ValidationError(f"Dispatch request included unpermitted metadata keys: [{listed}]")
-    missing = sorted(set(required) - set(meta))
-    if missing:
-        raise ValidationError(f"Dispatch did not provide required meta keys: [{' '.join(missing)}]")

@@ -19,13 +19,14 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 
 MAX_RETRIES = 20
+RETRY_DELAY_NS = 5 * SECOND
 MAX_CALLERS = 100
 _MIN_MEMORY_MB = 10
 _MAX_RESOURCE = 1 << 30
 _HOUR = 3600 * SECOND
 _YEAR = 365 * 24 * _HOUR
 _DURATIONS = ("max_time_limit", "retention", "start_within")
-_RETRY = ReschedulePolicy(interval=_YEAR, delay=5 * SECOND, delay_function="constant")
+_RETRY = ReschedulePolicy(interval=_YEAR, delay=RETRY_DELAY_NS, delay_function="constant")
 
 
 def run_policy_errors(job: Job, max_priority: int) -> Iterator[str]:

@@ -88,6 +88,7 @@ class JobDispatchResponse(Wire, frozen=True, kw_only=True):
     eval_create_index: int = 0
     job_create_index: int = 0
     index: int = 0
+    run_id: str = ""
 
 
 class JobScaleStatusResponse(Wire, frozen=True, kw_only=True):

@@ -14,10 +14,11 @@ from nomadpy.acl.permissions import Rights
 from nomadpy.jobspec.children import DISPATCH, PERIODIC, RETRY, is_parent
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.workers import JOB_SUFFIX
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 BATCH_TYPES = ("batch", "sysbatch")
-_LAUNCH = re.compile(f"{DISPATCH}|{PERIODIC}|{RETRY}")
+_LAUNCH = re.compile(f"{DISPATCH}|{PERIODIC}|{RETRY}|{JOB_SUFFIX}$")
 
 
 def launcher_of(job_id: str) -> str:

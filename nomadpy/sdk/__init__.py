@@ -40,6 +40,8 @@ from nomadpy.sdk._job_files import load_job, validate
 from nomadpy.sdk._lock import Lock
 from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
 from nomadpy.sdk._runs import RunOptions
+from nomadpy.sdk._work import Work
+from nomadpy.sdk._worker import serve
 
 __all__ = [
     "AllocationListStub",
@@ -77,11 +79,13 @@ __all__ = [
     "UnreachableError",
     "ValidationError",
     "WaitTimeoutError",
+    "Work",
     "file",
     "group",
     "job",
     "load_job",
     "replace",
+    "serve",
     "service",
     "task",
     "template",

@@ -170,7 +170,9 @@ class Client(BaseClient):
         query = {"idempotency_token": idempotency_token} if idempotency_token else None
         response = self._transport.write("PUT", f"{job_path(job_id)}/dispatch", body, query)
         child = decode(response, replies.JobDispatchResponse)
-        return Submission(child.dispatched_job_id, child.job_create_index)
+        return Submission(
+            child.dispatched_job_id, child.job_create_index, is_run=bool(child.run_id)
+        )
 
     def _check(self, job: Job) -> None:
         validate(job)

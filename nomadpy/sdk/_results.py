@@ -11,11 +11,15 @@ from nomadpy.models.base import Wire
 
 
 class Submission(msgspec.Struct, frozen=True):
-    """An accepted change to a job, for `wait` and `result`. `index` is the job's modify index after the change."""
+    """An accepted change to a job, for `wait` and `result`. `index` is the job's modify index after the change.
+
+    With `is_run`, a warm worker executes the dispatched run, and `job_id` is that run's ID.
+    """
 
     job_id: str
     index: int
     is_stop: bool = False
+    is_run: bool = False
 
 
 class Plan(msgspec.Struct, frozen=True):

@@ -164,7 +164,8 @@ def failure_of(run: Run) -> RunFailedError:
     """Return the error for a run that did not succeed."""
     outcome = {"timed_out": "timed out", "failed": "failed"}.get(run.state, f"was {run.state}")
     reason = f": {run.reason}" if run.reason else "."
-    error = RunFailedError(printable(f'Job "{run.run_job_id}" {outcome}{reason}'))
+    subject = f'Job "{run.run_job_id}"' if run.run_job_id else f'Run {run.id} of job "{run.job_id}"'
+    error = RunFailedError(printable(f"{subject} {outcome}{reason}"))
     error.run = run
     return error
 

@@ -45,6 +45,9 @@ def wait(
     if not isinstance(change, Submission):
         job = transport.read(Job, job_path(change))
         change = Submission(job.id, job.job_modify_index)
+    if change.is_run:
+        _runs.wait(transport, change.job_id, deadline, check=True)
+        return JobHealth(state=states.SUCCEEDED)
     polls = _poll_stop(transport, change) if change.is_stop else _poll_run(transport, change)
     may_have_run = progress is None and not change.is_stop
     while True:

@@ -21,6 +21,7 @@ from nomadpy.server.organizations.job_policies import feature as job_policies
 from nomadpy.server.organizations.login import feature as login
 from nomadpy.server.organizations.regions import feature as regions
 from nomadpy.server.scaling.autoscaling import feature as autoscaling
+from nomadpy.server.scaling.workers import feature as workers
 from nomadpy.server.storage.csi import feature as csi
 from nomadpy.server.storage.host_volumes import feature as host_volumes
 from nomadpy.server.storage.images import feature as images
@@ -53,6 +54,7 @@ class Server(CoreServer):
         usage.register(self)
         requests.register(self)
         autoscaling.register(self)
+        workers.register(self)
         releases.register(self)
         previews.register(self, volumes)
         self.backups = backups.register(self)

@@ -217,8 +217,9 @@ def _has_older_run(client: Client, job: Job, versions: list[Job]) -> bool:
     """Whether an unfinished run predates these versions. It still needs the secrets of its own release."""
     oldest_index = min(version.job_modify_index for version in versions)
     return any(
-        stub.parent_id == job.id and stub.status != "dead" and stub.create_index < oldest_index
+        stub.status != "dead" and stub.create_index < oldest_index
         for stub in job_stubs(client, job.namespace)
+        if stub.parent_id == job.id and stub.type != "service"
     )
 
 

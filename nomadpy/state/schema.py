@@ -68,6 +68,7 @@ from nomadpy.models.jobs.run import QUEUED, RunNotice, StoredRun
 from nomadpy.models.jobs.run_files import ReportedResult, RunBlob
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.jobs.workers import Worker
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
@@ -222,6 +223,22 @@ def _turn_of_run(row: StoredRun) -> tuple[object, ...]:
     return *_phase_of_run(row), row.queue_key, -run.priority, run.create_index, run.id
 
 
+def _job_of_run(row: StoredRun) -> JobKey | None:
+    return (row.run.namespace, row.run.run_job_id) if row.run.run_job_id else None
+
+
+def _queue_of_warm_run(row: StoredRun) -> JobKey | None:
+    warm = row.warm
+    if warm is None or warm.worker or warm.is_delayed:
+        return None
+    return row.run.namespace, row.run.job_id
+
+
+def _turn_of_warm_run(row: StoredRun) -> tuple[object, ...] | None:
+    queue = _queue_of_warm_run(row)
+    return queue and (*queue, -row.run.priority, row.run.create_index, row.run.id)
+
+
 def _deadline_of_run(row: StoredRun) -> tuple[int, str] | None:
     deadline_ns = row.start_deadline_ns
     return (deadline_ns, row.run.id) if deadline_ns else None
@@ -302,6 +319,9 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if STACK_KEY in (job.meta or ()) and not job.parent_id else None
         ),
         "csi_plugin": lambda job: True if next(plugin_blocks(job), None) else None,
+        "workers": lambda job: (
+            True if job.run_policy and job.run_policy.workers and not job.stop else None
+        ),
     },
     multi_indexes={"claims": claim_keys},
     orders={"changed": _CHANGED, "runs": _RUNS},
@@ -364,11 +384,13 @@ RUNS: TableSpec[str, StoredRun] = TableSpec(
     row_type=StoredRun,
     indexes={
         "job": attrgetter("run.namespace", "run.job_id"),
-        "run_job": attrgetter("run.namespace", "run.run_job_id"),
+        "run_job": _job_of_run,
         "phase": _phase_of_run,
-        "unfinished": lambda row: (
-            None if row.run.finished else (row.run.namespace, row.run.run_job_id)
-        ),
+        "unfinished": lambda row: None if row.run.finished else _job_of_run(row),
+        "warm": lambda row: (row.run.namespace, row.run.job_id) if row.warm else None,
+        "worker": lambda row: (row.warm.worker or None) if row.warm else None,
+        "waiting": _queue_of_warm_run,
+        "delayed": lambda row: (row.warm.is_delayed or None) if row.warm else None,
         "idempotency_key": lambda row: (
             (row.run.namespace, row.run.job_id, row.idempotency_key)
             if row.idempotency_key
@@ -383,6 +405,7 @@ RUNS: TableSpec[str, StoredRun] = TableSpec(
             ("expiry", attrgetter("run.namespace", "expiry_ns", "run.modify_index", "run.id")),
             ("turn", _turn_of_run),
             ("deadline", _deadline_of_run),
+            ("waiting", _turn_of_warm_run),
         )
     },
     sums=SumSpec(kind=attrgetter("run.namespace", "run.finished", "size"), amounts=_use_of_run),
@@ -401,6 +424,10 @@ RUN_NOTICES: TableSpec[str, RunNotice] = TableSpec(
     },
 )
 """By run ID."""
+WORKERS: TableSpec[str, Worker] = TableSpec(
+    "workers", key_type=str, row_type=Worker, indexes={"job": attrgetter("namespace", "job_id")}
+)
+"""By allocation ID. See tables/warm_runs.py."""
 NODES: TableSpec[str, Node] = TableSpec(
     "nodes",
     key_type=str,

@@ -10,7 +10,7 @@ from nomadpy.models.jobs.job import Job
 from tests.fields.inventory import job_blocks
 from tests.support.docs.doc_blocks import ROOT
 
-JOB_FIELD_COUNT = 568
+JOB_FIELD_COUNT = 577
 NOT_IN_JOB_FILES = {
     "Job.done_indexes",
     "Job.run_inputs",
@@ -22,6 +22,7 @@ NOT_IN_JOB_FILES = {
     "Service.namespace",
     "TaskCSIPluginConfig.ignored",
     "TaskGroup.inputs_version",
+    "Workers.parent_index",
 }
 
 

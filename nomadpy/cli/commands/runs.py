@@ -73,7 +73,7 @@ def status(call: Call) -> int:
         run = runs.read_run(call.client, call.operand())
         rows = {
             "Run ID": run.id,
-            "Job": run.run_job_id,
+            "Job": run.run_job_id or run.job_id,
             "Submitted": stamp(run.submit_time),
             "Retry Of": run.retry_of,
             "Meta": ", ".join(f"{key}={value}" for key, value in run.meta.items()),

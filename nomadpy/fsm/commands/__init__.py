@@ -169,6 +169,9 @@ Command = (
     | ReleaseWrite
     | ReleasesDelete
     | RunsCancel
+    | WarmRunStart
+    | WorkersReport
+    | WarmQueueAdvance
 )
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run import RunRequest, WarmRun
+from nomadpy.models.jobs.run_files import RunFile
+from nomadpy.models.jobs.workers import WorkerUpdate
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
@@ -55,3 +57,36 @@ class RunsCancel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     evaluations: dict[str, Evaluation] = {}
     only_queued: bool = False
     missed_start: bool = False
+
+
+class WarmRunStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=143):
+    """Queue a run for its job's workers. Value: the ID of the run that has the idempotency key."""
+
+    run_id: str
+    job: tuple[str, str]
+    group: str
+    priority: int
+    warm: WarmRun
+    request: RunRequest
+    inputs: tuple[RunFile, ...] = ()
+    retry_of: str = ""
+    idempotency_key: str = ""
+    fingerprint: str = ""
+    size: int = 0
+
+
+class WorkersReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=144):
+    """Record what a node reports about its workers, and give the free ones their next runs."""
+
+    node_id: str
+    updates: list[WorkerUpdate]
+
+
+class WarmQueueAdvance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=145):
+    """Take back the runs of a job's lost workers, and assign what can start.
+
+    resumed: by run ID, the execution whose retry delay is over.
+    """
+
+    job: tuple[str, str]
+    resumed: dict[str, int] = {}

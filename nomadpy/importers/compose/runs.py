@@ -21,7 +21,7 @@ from nomadpy.importers.source import Field
 from nomadpy.jobspec.run_policy import MAX_RETRIES
 from nomadpy.jobspec.schedules.cron import error_of, next_launch
 from nomadpy.models.allocations import interruptions
-from nomadpy.models.jobs.run import RunPolicy
+from nomadpy.models.jobs.run import RunPolicy, Workers
 from nomadpy.runtime.units import SECOND
 
 SCHEDULE = "x-nomadpy-schedule"
@@ -39,8 +39,10 @@ _DISPATCH_SETTINGS = (
     "max_priority",
     "max_cpus",
     "max_memory",
+    "workers",
     *_SHARED_SETTINGS,
 )
+_WORKER_SETTINGS = ("min", "max", "concurrency", "port", "path", "idle_timeout", "start_timeout")
 _PARAMETER = re.compile(r"(?!nomadpy_)[A-Za-z_][A-Za-z0-9_]*")
 
 
@@ -119,6 +121,27 @@ def add_dispatch(
         max_memory_mb=math.ceil(size_bytes(field["max_memory"]) / (1 << 20)),
         max_queued=field["max_queued"].integer(),
         callers=sorted(callers) or None,
+        workers=_workers(field["workers"]),
+    )
+
+
+def _workers(field: Field) -> Workers | None:
+    if not field or (field.is_text and not field.flag()):
+        return None
+    if field.is_text:
+        return Workers(max=1)
+    for key, entry in field.entries().items():
+        if key not in _WORKER_SETTINGS:
+            raise entry.error(f"is not a setting; use {', '.join(_WORKER_SETTINGS)}")
+    minimum = field["min"].integer()
+    return Workers(
+        min=minimum,
+        max=field["max"].integer() or max(minimum, 1),
+        concurrency=field["concurrency"].integer(),
+        port=field["port"].integer(),
+        path=field["path"].text(),
+        idle_timeout=_duration_ns(field["idle_timeout"]),
+        start_timeout=_duration_ns(field["start_timeout"]),
     )
 
 

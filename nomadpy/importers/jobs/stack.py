@@ -197,7 +197,7 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
 
 
 def _runs_block(policy: RunPolicy) -> Block:
-    return Block(
+    block = Block(
         "runs",
         max_count=policy.max_count or None,
         max_time_limit=duration(policy.max_time_limit / SECOND) if policy.max_time_limit else None,
@@ -210,3 +210,17 @@ def _runs_block(policy: RunPolicy) -> Block:
         notify=policy.notify,
         callers=policy.callers,
     )
+    if workers := policy.workers:
+        block.add(
+            "workers",
+            min=workers.min or None,
+            max=workers.max,
+            concurrency=workers.concurrency or None,
+            port=workers.port or None,
+            path=workers.path,
+            idle_timeout=duration(workers.idle_timeout / SECOND) if workers.idle_timeout else None,
+            start_timeout=duration(workers.start_timeout / SECOND)
+            if workers.start_timeout
+            else None,
+        )
+    return block

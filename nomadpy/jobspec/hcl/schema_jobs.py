@@ -179,6 +179,16 @@ BLOCKS = {
         retention Retention duration omitted
         notify Notify string omitted
         callers Callers list string omitted
+        workers Workers Workers omitted
+    """,
+    "Workers": """
+        min Min int omitted
+        max Max int omitted
+        concurrency Concurrency int omitted
+        port Port int omitted
+        path Path string omitted
+        idle_timeout IdleTimeout duration omitted
+        start_timeout StartTimeout duration omitted
     """,
     "ReschedulePolicy": """
         attempts Attempts int?

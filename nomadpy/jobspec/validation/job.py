@@ -20,6 +20,7 @@ from nomadpy.jobspec.validation.hazards import hazard_warnings
 from nomadpy.jobspec.validation.network_policy import network_policy_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
 from nomadpy.jobspec.validation.proxy import proxied_job_errors
+from nomadpy.jobspec.workers import worker_errors
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig, PeriodicConfig, TaskGroup
 from nomadpy.runtime.errors import ValidationError
 
@@ -45,6 +46,7 @@ def validate(
     problems += dependency_errors(job)
     problems += _queues(job)
     problems += run_policy_errors(job, max_priority)
+    problems += worker_errors(job, max_count)
     if job.periodic is not None and job.periodic.enabled:
         problems += _periodic(job.periodic, job.type)
     if job.parameterized_job is not None and not job.dispatched:

@@ -18,6 +18,7 @@ RAISE_MEM_LIMIT = "raise the service's mem_limit"
 CHILD_OOM_DETAIL = "child_oom_killed"
 """Present in the exit event of a task that outlived a process that was killed for lack of memory."""
 NO_GRANT = "On this node, the stack has no grant for "
+SILENT_WORKER = "The worker did not respond within "
 _START_ERRORS = frozenset(
     ("Driver Failure", "Setup Failure", "Task hook failed", "Failed Validation")
 )
@@ -164,6 +165,8 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
             check := _CHECK_RESTART.fullmatch(event.display_message)
         ):
             return Failure(f'failed health check "{check["name"]}"', event.time, ran=True)
+        if event.type == "Restart Signaled" and event.display_message.startswith(SILENT_WORKER):
+            return Failure(event.display_message.removeprefix("The worker "), event.time, ran=True)
         if event.type == "Terminated" and exited is None:
             exited = event
     return None if exited is None else Failure(_exit_text(exited), exited.time, ran=True)

@@ -1,4 +1,4 @@
-"""Requests that start runs."""
+"""Requests about runs, from callers and from the nodes of warm workers."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import RunFile
 from nomadpy.models.jobs.run_outputs import RunOutput
+from nomadpy.models.jobs.workers import WorkerUpdate
 
 END_OF_FILE = b""
 """The chunk that follows each file of an upload."""
@@ -133,10 +134,62 @@ class NodeBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AllocBlobs(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """A client's request for one of its allocations."""
+    """A client's request for one of its allocations. run_id: the run that a warm worker is executing."""
 
     node_id: str
     secret_id: str
     alloc_id: str
     blobs: list[Blob] = []
     is_stdout: bool = False
+    run_id: str = ""
+
+
+class WorkerReport(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Worker.Report. The updates are applied in order, and repeating them changes nothing."""
+
+    node_id: str
+    secret_id: str
+    updates: list[WorkerUpdate]
+
+    def __repr__(self) -> str:
+        """Omit the node's secret and the results."""
+        return f"WorkerReport({self.node_id!r})"
+
+
+class WorkerPoll(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Worker.Poll. after_index: the index of the session's previous reply, or 0."""
+
+    node_id: str
+    secret_id: str
+    alloc_id: str
+    session: str = ""
+    after_index: int = 0
+
+    def __repr__(self) -> str:
+        """Omit the node's secret."""
+        return f"WorkerPoll({self.alloc_id!r})"
+
+
+class Assignment(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """One execution of a run. It is sent again if the run is canceled."""
+
+    run_id: str
+    execution: int
+    meta: dict[str, str] = {}
+    payload: bytes = b""
+    inputs: tuple[RunFile, ...] = ()
+    time_limit_ns: int = 0
+    is_canceled: bool = False
+
+    def __repr__(self) -> str:
+        """Omit the caller's data."""
+        return f"Assignment({self.run_id!r})"
+
+
+class Assignments(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The runs that changed after a poll's index. If the session has ended, `is_busy` says whether the worker has any."""
+
+    index: int
+    runs: list[Assignment] = []
+    has_ended: bool = False
+    is_busy: bool = False

@@ -29,6 +29,23 @@ MAX_INSTANCES = 1000
 """The highest count that a caller can request, and how many instances without outputs a result lists."""
 
 
+class Workers(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A `workers` block: the job's task stays alive, and gets each run as an HTTP request. See models/jobs/workers.py.
+
+    Concurrency is the number of runs that one worker takes at a time. Servers set ParentIndex in the job that runs the
+    workers, to the JobModifyIndex of the version that it was derived from.
+    """
+
+    min: int = 0
+    max: int = 0
+    concurrency: int = 0
+    port: int = 0
+    path: str = ""
+    idle_timeout: Duration = 0
+    start_timeout: Duration = 0
+    parent_index: int = 0
+
+
 class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A job's `runs` block: what callers can override, and what happens to results.
 
@@ -45,6 +62,7 @@ class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
     retention: Duration = 0
     notify: str = ""
     callers: list[str] | None = None
+    workers: Workers | None = None
 
 
 class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
@@ -114,8 +132,9 @@ class RunInstance(Wire, frozen=True, kw_only=True):
 class Run(Wire, frozen=True, kw_only=True):
     """A run, which never changes once it is Finished.
 
-    JobID is the job that callers name, and RunJobID is the one that has the allocations. AllocID and Task are the source of
-    Reason. QueuePosition is 1 for the job's next run to start. Withheld names the fields that the token cannot read.
+    JobID is the job that callers name, and RunJobID is the one that has the allocations, or empty if a worker executes the
+    run. AllocID and Task are the source of Reason. QueuePosition is 1 for the job's next run to start.
+    Withheld names the fields that the token cannot read.
     """
 
     id: str
@@ -151,6 +170,27 @@ class Run(Wire, frozen=True, kw_only=True):
         return (*self.inputs, *(file for instance in self.instances for file in instance.files))
 
 
+class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """The progress of an unfinished run that a worker executes.
+
+    job_index: the JobModifyIndex of its job when it was submitted, which older workers must not serve. retries: how many more
+    failures are followed by an execution. worker: the allocation that executes it now. index: when that worker last had
+    something to learn about it. is_delayed: it waits for its retry delay.
+    """
+
+    task: str
+    job_index: int
+    time_limit_ns: int = 0
+    retries: int = 0
+    retry_delay_ns: int = 0
+    executions: int = 0
+    failed_nodes: tuple[str, ...] = ()
+    worker: str = ""
+    index: int = 0
+    is_delayed: bool = False
+    is_canceled: bool = False
+
+
 class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A run, and what only the servers need.
 
@@ -169,6 +209,7 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     expiry_ns: int = 0
     size: int = 0
     missed_start: bool = False
+    warm: WarmRun | None = None
 
     @property
     def start_deadline_ns(self) -> int:

@@ -12,12 +12,14 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from nomadpy.acl.principal import Principal
+from nomadpy.fsm.commands import WarmRunStart
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.settings import ClientSettings
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.scheduler.offers.job_share import Contention
@@ -93,6 +95,8 @@ class Extensions(msgspec.Struct, frozen=True):
     """Complete a registration request before admission. Each returns the request and warnings."""
     admission_rules: list[AdmissionRule] = []
     job_policies: list[JobPolicy] = []
+    run_starters: list[Callable[[Job, RunRequest], WarmRunStart | None]] = []
+    """Each can take over a run of a parameterized job, which then gets no child job. They raise NomadError."""
     health_checks: list[HealthCheck] = []
     """Each returns why a job whose tasks are healthy does not work, or ""."""
     deployment_gates: list[DeploymentGate] = []

@@ -22,6 +22,7 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.stacks.history import FAILED
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.models.stacks.variables import record_path
@@ -114,7 +115,8 @@ def _run_details(service: str, job: Job, health: JobHealth) -> Iterator[str]:
         return
     if is_paused(job):
         yield f"Paused. To resume it, run: nomadpy scale {service}=1"
-    if health.desired:
+    # The counts of a job with workers are those of its workers.
+    if health.desired and not workers_of(job):
         yield f"Unfinished runs: {health.running} running, {health.desired - health.running} queued"
     if last := health.last_run:
         noun = "last finished run" if health.desired else "last run"

@@ -124,8 +124,13 @@ def advance_clock(tx: Transaction, reading_ns: int) -> None:
 
 
 def expiry_ns(reads: Reads, job: Job) -> int:
-    """Return when a result that is recorded now expires. The next tick includes time that has already passed."""
-    retention_ns = (job.run_policy.retention if job.run_policy else 0) or DEFAULT_RETENTION_NS
+    """Return when a result of this job that is recorded now expires."""
+    return expiry_under(reads, job.run_policy)
+
+
+def expiry_under(reads: Reads, policy: RunPolicy | None) -> int:
+    """Like `expiry_ns`, for a job's `runs` block. The next tick includes time that has already passed."""
+    retention_ns = (policy.retention if policy else 0) or DEFAULT_RETENTION_NS
     return clock_ns(reads) + RETENTION_TICK_NS + retention_ns
 
 

@@ -26,6 +26,7 @@ from nomadpy.models.jobs.run import (
     SUCCEEDED,
     TIMED_OUT,
     Run,
+    RunPolicy,
     RunRequest,
     StoredRun,
 )
@@ -183,20 +184,20 @@ def _finished(tx: Transaction, row: StoredRun, job: Job) -> StoredRun:
         evaluations=list(tx.evals_by_job(job.namespace, job.id)),
         result_of=lambda alloc_id: run_files.result_of(tx, alloc_id),
     )
-    return concluded(tx, row, with_result(row.run, evidence), job)
+    return concluded(tx, row, with_result(row.run, evidence), job.run_policy)
 
 
-def concluded(tx: Transaction, row: StoredRun, result: Run, job: Job) -> StoredRun:
-    """Return the row for a run's result, and queue its notice. job: supplies the retention and the channel."""
+def concluded(tx: Transaction, row: StoredRun, result: Run, policy: RunPolicy | None) -> StoredRun:
+    """Return the row for a run's result, and queue its notice."""
     run = replace(result, finish_time=tx.now_ns, modify_index=tx.index)
     if row.missed_start and run.state == CANCELED and row.request is not None:
         limit = format_duration(row.request.start_within or 0)
         run = replace(run, state=TIMED_OUT, reason=f"it did not start within {limit}")
-    row = replace(row, run=run, expiry_ns=run_limits.expiry_ns(tx, job))
+    row = replace(row, run=run, expiry_ns=run_limits.expiry_under(tx, policy))
     if run.state == SUCCEEDED:
         row = replace(row, request=None)
-    if job.run_policy is not None and job.run_policy.notify:
-        run_notices.enqueue(tx, run, job.run_policy.notify)
+    if policy is not None and policy.notify:
+        run_notices.enqueue(tx, run, policy.notify)
     return replace(row, size=run_limits.size_of(row))
 
 

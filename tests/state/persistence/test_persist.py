@@ -63,6 +63,7 @@ from nomadpy.fsm.commands import (
     VariableLock,
     VolumeReplicasWrite,
     WebCertificatesWrite,
+    WorkersReport,
 )
 from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
 from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule
@@ -88,7 +89,7 @@ from nomadpy.models.images import Blob, Image
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
 from nomadpy.models.jobs.job import JobSubmission, PeriodicConfig, TaskGroup, VolumeRequest
 from nomadpy.models.jobs.resources import AllocatedResources, AllocatedTaskResources, Resources
-from nomadpy.models.jobs.run import RunPolicy
+from nomadpy.models.jobs.run import RunPolicy, Workers
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.certificates import StoredCertificate
@@ -160,6 +161,7 @@ def full() -> Snapshot:
     m.run(Replicate(source="c", rows=SharedRows(acl_policies=[Policy(name="copied")])))
     _add_sizing(m)
     _add_kv(m)
+    _add_worker(m)
     _add_catalog(m)
     _add_cluster_network(m)
     certificate = StoredCertificate(namespace="default", kind="acme", name="a.test", jobs=("web",))
@@ -229,6 +231,15 @@ def _add_cluster_network(m: Machine) -> None:
     m.run(SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)))
     # The allocation has a service, which gets a virtual address.
     m.run(AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"))
+
+
+def _add_worker(m: Machine) -> None:
+    policy = RunPolicy(workers=Workers(max=1))
+    groups = [TaskGroup(name="group", tasks=[Task(name="task")])]
+    workers = job("embed/workers", parent_id="embed", run_policy=policy, task_groups=groups)
+    m.run(JobRegister(job=workers))
+    m.run(PlanResults(plans=[plan(alloc("w1", "embed/workers"), job_id="embed/workers")]))
+    m.run(next(command for command in COMMANDS if isinstance(command, WorkersReport)))
 
 
 def _add_sizing(m: Machine) -> None:

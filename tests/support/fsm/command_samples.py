@@ -61,8 +61,9 @@ from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.health import HealthChange, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import JobSubmission
 from nomadpy.models.jobs.resources import RequestedDevice
-from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run import RunRequest, WarmRun
 from nomadpy.models.jobs.service import ReportedService
+from nomadpy.models.jobs.workers import Outcome, WorkerUpdate
 from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeCapability
@@ -790,6 +791,29 @@ COMMANDS: list[c.Command] = [
     c.RunsCancel(
         run_ids=["r1"], evaluations={"r1": evaluation("e9")}, only_queued=True, missed_start=True
     ),
+    c.WarmRunStart(
+        run_id="r2",
+        job=("default", "web"),
+        group="group",
+        priority=50,
+        warm=WarmRun(task="task", job_index=4, time_limit_ns=5, retries=2, retry_delay_ns=3),
+        request=RunRequest(meta={"n": "1"}),
+        idempotency_key="key",
+        fingerprint="f",
+        size=4000,
+    ),
+    c.WorkersReport(
+        node_id="n1",
+        updates=[
+            WorkerUpdate(alloc_id="w1", session="s1", availability="ready"),
+            WorkerUpdate(
+                alloc_id="w1",
+                session="s1",
+                outcome=Outcome(run_id="r2", execution=1, ending="failed", reason="status 500"),
+            ),
+        ],
+    ),
+    c.WarmQueueAdvance(job=("default", "web"), resumed={"r2": 1}),
 ]
 
 

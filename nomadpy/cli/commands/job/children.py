@@ -9,7 +9,7 @@ from typing import Any
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError, LocalFileError, if_interrupted
-from nomadpy.api_client.routes.runs import find_run, submit_run
+from nomadpy.api_client.routes.runs import find_run, read_run, submit_run
 from nomadpy.api_client.run_files.uploads import default_name, find_inputs
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.runs import OUTPUT, WAIT
@@ -22,7 +22,7 @@ from nomadpy.cli.core.output import pairs, parse_duration, say
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.runs import RunScreen
 from nomadpy.local.text_input import read_bytes
-from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run import Run, RunRequest
 from nomadpy.models.jobs.run_outputs import parse_output
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
@@ -136,9 +136,14 @@ def _start_run(call: Call, job_id: str, namespace: str | None) -> int:
             raise CliError(f"{error}\n{advice}") from error
         if inputs:
             screen.finish("inputs", f"stored ({size(sum(file.size for file in inputs))})")
-        screen.say(pairs([("Dispatched Job ID", run.run_job_id), ("Run ID", run.id)]) + "\n")
-        open_page(call, job_page({"ID": run.run_job_id, "Namespace": run.namespace}))
-        return screen.follow(run)
+        return _follow_run(call, screen, run)
+
+
+def _follow_run(call: Call, screen: RunScreen, run: Run) -> int:
+    child = [("Dispatched Job ID", run.run_job_id)] if run.run_job_id else []
+    screen.say(pairs([*child, ("Run ID", run.id)]) + "\n")
+    open_page(call, job_page({"ID": run.run_job_id or run.job_id, "Namespace": run.namespace}))
+    return screen.follow(run)
 
 
 def _run_request(call: Call) -> RunRequest:
@@ -184,6 +189,10 @@ def _dispatch(call: Call, stub: dict[str, Any]) -> int:
     query = {**in_namespace(stub), "idempotency_token": options.text("idempotency-token") or None}
     path = f"/v1/job/{escaped(stub['ID'])}/dispatch"
     response = call.client.put(path, body, query, doing="dispatching job")
+    if run_id := response.get("RunID"):
+        with RunScreen(call) as screen:
+            read = partial(read_run, run_id=run_id, namespace=stub["Namespace"])
+            return _follow_run(call, screen, screen.retry(read))
     job_id, eval_id = response["DispatchedJobID"], response["EvalID"]
     say(pairs([("Dispatched Job ID", job_id), ("Evaluation ID", eval_id[: call.id_length])]))
     if not eval_id:

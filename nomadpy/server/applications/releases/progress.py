@@ -14,6 +14,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Dependency, Job
+from nomadpy.models.jobs.workers import JOB_SUFFIX, workers_of
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StackRelease
@@ -64,7 +65,7 @@ def progress_of(release: StackRelease, step: ServiceRollout, observed: Observed)
     if failed := failed_deployment(state, job, step):
         return Progress("failed", _why_failed(state, failed))
     if is_parent(job):
-        return _READY
+        return _workers_progress(job, observed) if workers_of(job) else _READY
     health = observed.health(job)
     if scheduling := _scheduling(state, job, step, health):
         return scheduling
@@ -154,6 +155,20 @@ def _scheduling(
     if last and last.status == "failed" and last.modify_index > step.index and not will_retry:
         return Progress("failed", last.status_description)
     return None
+
+
+def _workers_progress(job: Job, observed: Observed) -> Progress:
+    """Wait until a worker of this version responds, unless the job needs none now."""
+    health = observed.health(job)
+    if health.running or not health.desired or health.state == states.STOPPED:
+        return _READY
+    for alloc in observed.state.allocs_by_job(job.namespace, job.id + JOB_SUFFIX):
+        settings = workers_of(alloc.job)
+        is_current = settings is not None and settings.parent_index >= job.job_modify_index
+        is_new = alloc.create_index > job.job_modify_index
+        if is_current and is_new and (restarts_of(alloc) >= MAX_RESTARTS or _has_failed(alloc)):
+            return Progress("failed", health.reason or "a worker has failed")
+    return _STARTED
 
 
 def _without_deployment(

@@ -16,6 +16,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import SUCCEEDED
 from nomadpy.models.jobs.stack_meta import is_converted
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StagedJob, StoredRelease
 from nomadpy.server.applications.releases.ordering import one_at_a_time
@@ -273,7 +274,9 @@ def _may_have_run(job: Job, old: Job, state: Snapshot) -> bool:
     if is_parent(job):
         children = state.jobs_by_parent(job.namespace, job.id)
         return job.version > old.version + 1 or any(
-            child.create_index > job.job_modify_index for child in children
+            (child.job_modify_index if runs_workers(child) else child.create_index)
+            > job.job_modify_index
+            for child in children
         )
     if job.version > old.version + 1 or job.stable:
         return True

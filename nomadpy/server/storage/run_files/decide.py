@@ -15,7 +15,7 @@ from nomadpy.models.nodes.node import (
 )
 from nomadpy.server.storage.blob_store import has_full_disk, storage_nodes
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.table import values
+from nomadpy.state.engine.table import select, values
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALLOC_RESULTS, RUN_BLOBS, RUNS
 
@@ -73,6 +73,8 @@ def retained_by(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
     for alloc in snapshot.allocs_by_node(node_id):
         if alloc.job is not None and not client_terminal(alloc):
             yield from ((alloc.namespace, file.digest) for file in alloc.job.run_inputs or ())
+            for row in select(snapshot.rows(RUNS), "worker", alloc.id):
+                yield from ((alloc.namespace, file.digest) for file in row.run.inputs)
 
 
 def unused(snapshot: Snapshot) -> set[tuple[str, str]]:

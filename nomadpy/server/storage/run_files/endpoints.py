@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import RunBlobsStore
@@ -12,13 +14,21 @@ from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import SyncResult
 from nomadpy.models.calls.runs import AllocBlobs, NodeBlobs
 from nomadpy.models.images import DIGEST, Blob
-from nomadpy.models.jobs.run_files import FILE_OWNERS_FORMAT, MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT
+from nomadpy.models.jobs.run_files import (
+    FILE_OWNERS_FORMAT,
+    MAX_BYTES,
+    MAX_FILES,
+    RUN_FILES_FORMAT,
+    RunFile,
+)
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import run_files
 from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.storage.run_files import decide
+from nomadpy.state.schema import RUNS
 from nomadpy.state.tables.run_files import check_quota
 
 SYNC_TIMEOUT_S = 30.0
@@ -42,7 +52,12 @@ class RunFiles:
         """Return the sources of an allocation's inputs."""
         alloc = await self._live_alloc(request)
         snapshot = self._core.snapshot()
-        files = (alloc.job.run_inputs if alloc.job else None) or ()
+        files: Sequence[RunFile] = (alloc.job.run_inputs if alloc.job else None) or ()
+        if request.run_id:
+            row = snapshot.rows(RUNS).get(request.run_id)
+            if row is None or row.warm is None or row.warm.worker != alloc.id:
+                raise NotFoundError("the run is no longer assigned to this worker")
+            files = row.run.inputs
         blobs = [Blob(digest=file.digest, size=file.size) for file in files if file.size]
         peers = {}
         for blob in blobs:
@@ -65,7 +80,9 @@ class RunFiles:
             blobs=request.blobs,
             job_id=_named_job(alloc),
         )
-        return await self._store(source, alloc.id, is_stdout=request.is_stdout)
+        # A worker outlives its runs, and reports each result as soon as its files are stored.
+        alloc_id = "" if runs_workers(alloc.job) else alloc.id
+        return await self._store(source, alloc_id, is_stdout=request.is_stdout)
 
     async def _live_alloc(self, request: AllocBlobs) -> Allocation:
         await self._queries.consistent()

@@ -353,7 +353,11 @@ class Garbage(Duty):
             if change.table == "jobs":
                 self._purge(change.before.namespace, change.before.id)
             # Only the runs API sets a fingerprint. Jobs from Nomad's dispatch route stay as long as they do in Nomad.
-            elif change.table == "runs" and change.before.fingerprint:
+            elif (
+                change.table == "runs"
+                and change.before.fingerprint
+                and change.before.run.run_job_id
+            ):
                 run = change.before.run
                 self._lost_results[run.namespace, run.run_job_id] = None
                 self._wake.set()

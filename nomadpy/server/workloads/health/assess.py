@@ -20,8 +20,9 @@ from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs import run as run_states
 from nomadpy.models.jobs.health import SCALED_TO_ZERO, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import Job, proxied_services_of
-from nomadpy.models.jobs.run import Run
+from nomadpy.models.jobs.run import Run, Workers
 from nomadpy.models.jobs.stack_meta import OTHER_COMMAND_KEY
+from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -38,6 +39,7 @@ from nomadpy.server.workloads.health.failing_dependencies import (
 from nomadpy.server.workloads.health.failing_requests import with_failing_requests
 from nomadpy.server.workloads.health.groups import GroupHealth, Placement, assess_group
 from nomadpy.server.workloads.health.outdated_volumes import outdated_volume
+from nomadpy.server.workloads.health.workers import health_of_workers
 from nomadpy.state import schema
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
@@ -70,7 +72,9 @@ def assess(
     """
     record = record_of(snapshot, job)
     previous = None if record is None else record.health
-    if is_parent(job):
+    if is_parent(job) and (block := workers_of(job)):
+        health, recheck_ns = _assess_workers(snapshot, job, block, now_ns, checks)
+    elif is_parent(job):
         health, recheck_ns = _assess_parent(snapshot, job, previous, now_ns, checks)
     elif record is not None and _is_final(job, record):
         return Assessment(record.health)
@@ -378,6 +382,16 @@ def _failed_deployment(
 # -- periodic and parameterized jobs ----------------------------------------------------------------
 
 
+def _assess_workers(
+    snapshot: Snapshot, job: Job, block: Workers, now_ns: int, checks: Sequence[HealthCheck]
+) -> Assessment:
+    child = snapshot.job(job.namespace, job.id + JOB_SUFFIX)
+    if child is None or not runs_workers(child):
+        return Assessment(health_of_workers(snapshot, job, block, None))
+    health, recheck_ns = assess(snapshot, child, now_ns, checks)
+    return Assessment(health_of_workers(snapshot, job, block, health), recheck_ns)
+
+
 def _assess_parent(
     snapshot: Snapshot,
     job: Job,
@@ -389,7 +403,14 @@ def _assess_parent(
     key = (job.namespace, job.id)
     finished = _runs(snapshot, job, finished=True).rows(falling=True)
     # Opening a shell in a scheduled service must neither clear nor raise its alert.
-    newest = next((run for run in finished if OTHER_COMMAND_KEY not in (run.meta or ())), None)
+    newest = next(
+        (
+            run
+            for run in finished
+            if OTHER_COMMAND_KEY not in (run.meta or ()) and not runs_workers(run)
+        ),
+        None,
+    )
     last = _last_run(snapshot, newest, previous.last_run if previous else None, now_ns)
     live = list(itertools.islice(_runs(snapshot, job, finished=False), RUNS_INSPECTED))
     summary = snapshot.job_summary(*key)

@@ -13,6 +13,7 @@ from nomadpy.server.kernel.core import Core
 from nomadpy.server.workloads.health.assess import Assessment, assess, record_of, size_of
 from nomadpy.server.workloads.health.failing_dependencies import jobs_affected_by
 from nomadpy.server.workloads.health.outdated_volumes import changes_conflicts
+from nomadpy.server.workloads.health.workers import changes_health
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -26,13 +27,14 @@ LARGE = 200
 
 _UNKNOWN = JobHealth(state=DEGRADED, reason="health could not be determined; see the server log")
 _JOB_PARTS = frozenset(
-    spec.name for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES)
+    spec.name
+    for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES, schema.WORKERS)
 )
 _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH))
 HEALTH_INPUTS = (
     _JOB_PARTS
     | _KEYED_BY_JOB
-    | {schema.SERVICE_DETAILS.name, schema.ALERTS.name}
+    | {schema.SERVICE_DETAILS.name, schema.ALERTS.name, schema.RUNS.name}
     | {schema.WEB_CERTIFICATES.name, schema.NODES.name, schema.VARIABLES.name}
 )
 """The tables that `affected_jobs` looks at."""
@@ -50,6 +52,9 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
             parents.setdefault((row.namespace, row.job_id), "")
         elif change.table in _KEYED_BY_JOB:
             parents[change.key] = row.parent_id
+        elif change.table == schema.RUNS.name:
+            if change.after is not None and changes_health(snapshot, row.run):
+                parents.setdefault((row.run.namespace, row.run.job_id), "")
         elif change.table == schema.SERVICE_DETAILS.name:
             if (service := snapshot.service(*change.key)) and service.status:
                 parents.setdefault((service.namespace, service.job_id), "")

@@ -34,7 +34,8 @@ from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
 from nomadpy.models.jobs.resizing import RESIZE_FORMAT
 from nomadpy.models.jobs.resources import SEVERAL_SHARES_FORMAT
-from nomadpy.models.jobs.run import RUNS_FORMAT
+from nomadpy.models.jobs.run import QUEUE_FORMAT, RUNS_FORMAT
+from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
 from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
@@ -271,6 +272,7 @@ def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
         "the ingress setting backend_ca": BACKEND_CA_FORMAT if verifies_backends(job) else 0,
         "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
         "the runs block": RUNS_FORMAT if job.run_policy else 0,
+        "the workers block": QUEUE_FORMAT if workers_of(job) else 0,
         "a device count above 1 with a share": (
             SEVERAL_SHARES_FORMAT if shares_several_devices(job) else 0
         ),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import msgspec
 from msgspec.structs import replace
 
@@ -87,6 +89,22 @@ async def admit_run(
         changed = replace(parent, priority=child.priority, task_groups=child.task_groups)
         await services.enforcement.check(core.snapshot(), changed, who)
     return child
+
+
+def start_without_child(
+    core: Core, parent: Job, request: RunRequest
+) -> commands.WarmRunStart | None:
+    """Return the command for a run that a feature takes over, or None if it needs a child job. Raises NomadError."""
+    for starter in core.extensions.run_starters:
+        if command := starter(parent, request):
+            _check_meta(request.meta or {})
+            return command
+    return None
+
+
+def fingerprint_of(*parts: object) -> str:
+    """Return the digest that tells a repeated request from another use of its idempotency key."""
+    return hashlib.sha256(msgspec.json.encode(parts, order="sorted")).hexdigest()[:32]
 
 
 def check_has_work(child: Job) -> None:

@@ -22,7 +22,9 @@ from nomadpy.server.workloads.jobs.child_admission import (
     admit_run,
     check_caller,
     check_launch,
+    fingerprint_of,
     start_command,
+    start_without_child,
 )
 from nomadpy.server.workloads.jobs.periodic import launch
 from nomadpy.server.workloads.jobs.writes import single
@@ -49,6 +51,8 @@ class JobChildren:
         parent = snapshot.job(single(request.options), request.job_id)
         if parent is None:
             raise ValidationError("parameterized job not found")
+        if answer := await self._dispatch_without_child(parent, request):
+            return answer
         check_caller(context.principal, parent)
         token = request.idempotency_token
         before = runs.job_with_token(snapshot, (parent.namespace, parent.id), token)
@@ -83,6 +87,23 @@ class JobChildren:
         eval_id = evaluation_of(now, command.evaluation, applied.index)
         return _response(stored or command.job, eval_id, applied.index, applied.index)
 
+    async def _dispatch_without_child(
+        self, parent: Job, request: calls.JobDispatch
+    ) -> Answer | None:
+        """Start a run that a feature takes over. Its ID stands in for that of a child job, since the runs API accepts both."""
+        core = self._core
+        run = _run_request(request)
+        token = request.idempotency_token
+        original = runs.with_key(core.snapshot(), (parent.namespace, parent.id), token, None)
+        if original is not None and not original.run.run_job_id:
+            return _run_response(original.run.id, core.snapshot().index)
+        if original is not None or not (command := start_without_child(core, parent, run)):
+            return None
+        check_launch(core, parent)
+        command = replace(command, idempotency_key=token, fingerprint=fingerprint_of(run, []))
+        applied = await core.propose(command, request_id=request.options.request_id)
+        return _run_response(applied.value, applied.index)
+
     async def _command(
         self, context: CallContext, parent: Job, request: calls.JobDispatch
     ) -> commands.JobRegister | commands.RunStart:
@@ -90,11 +111,7 @@ class JobChildren:
         core = self._core
         if parent.run_policy is None:
             return _registration(core, _plain_child(core, parent, request))
-        run = RunRequest(
-            meta=request.meta or None,
-            payload=request.payload or None,
-            priority=request.priority or None,
-        )
+        run = _run_request(request)
         child = await admit_run(
             self._services,
             context.principal,
@@ -172,6 +189,26 @@ def _created_at(snapshot: Snapshot, proposed: Job, index: int) -> Job | None:
     return next(
         (job for job in changed_since if (job.create_index, job.parent_id) == expected), None
     )
+
+
+def _run_request(request: calls.JobDispatch) -> RunRequest:
+    return RunRequest(
+        meta=request.meta or None,
+        payload=request.payload or None,
+        priority=request.priority or None,
+    )
+
+
+def _run_response(run_id: str, index: int) -> Answer:
+    body = {
+        "DispatchedJobID": run_id,
+        "EvalCreateIndex": 0,
+        "EvalID": "",
+        "Index": index,
+        "JobCreateIndex": index,
+        "RunID": run_id,
+    }
+    return written(body, index)
 
 
 def _response(child: Job, eval_id: str, eval_index: int, index: int) -> Answer:

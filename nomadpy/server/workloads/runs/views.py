@@ -6,12 +6,13 @@ from msgspec.structs import replace
 
 from nomadpy.acl.permissions import Rights
 from nomadpy.models.jobs.dependency_wait import sentence
+from nomadpy.models.jobs.health import FINISHED, UNHEALTHY
 from nomadpy.models.jobs.run import QUEUED, Run, RunInstance, StoredRun
 from nomadpy.server.workloads.deployments.waits import no_room_text
 from nomadpy.server.workloads.runs.access import READ, READ_FILES, READ_LOGS, has_access
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
-from nomadpy.state.schema import EVALS, RUNS
+from nomadpy.state.schema import EVALS, JOB_HEALTH, RUNS
 
 
 def summary_of(snapshot: Snapshot, row: StoredRun) -> Run:
@@ -52,6 +53,13 @@ def _with_queue(snapshot: Snapshot, row: StoredRun) -> Run:
 
 
 def _obstacle(snapshot: Snapshot, run: Run) -> str:
+    if not run.run_job_id:
+        record = snapshot.rows(JOB_HEALTH).get((run.namespace, run.job_id))
+        has_problem = record is not None and record.health.state in UNHEALTHY - FINISHED
+        problem = (
+            f": {record.health.reason.removeprefix('workers: ')}" if record and has_problem else ""
+        )
+        return f"waiting for a worker{problem}"
     for evaluation in select(snapshot.rows(EVALS), "blocked_job", (run.namespace, run.run_job_id)):
         for metrics in (evaluation.failed_tg_allocs or {}).values():
             return f"waiting for a node: {no_room_text(metrics)}"

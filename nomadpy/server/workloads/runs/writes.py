@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 from collections.abc import Sequence
 
 import msgspec
@@ -43,7 +42,9 @@ from nomadpy.server.workloads.jobs.child_admission import (
     check_caller,
     check_has_work,
     check_launch,
+    fingerprint_of,
     start_command,
+    start_without_child,
 )
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.server.workloads.runs import access
@@ -83,7 +84,7 @@ class RunWrites:
         request = replace(
             call.request, meta=call.request.meta or None, payload=call.request.payload or None
         )
-        fingerprint = _fingerprint(request, inputs)
+        fingerprint = fingerprint_of(request, inputs)
         # A check can come before the inputs are known.
         expected = None if call.check_only and not inputs else fingerprint
         key = call.idempotency_key
@@ -91,9 +92,8 @@ class RunWrites:
             runs.with_key(snapshot, job, key, expected) or runs.dispatched_with(snapshot, job, key)
         ):
             return self._answer(context, original.run.id)
-        child = await self._child(context, self._parent(*job), request)
         command = replace(
-            start_command(self._core, _with_inputs(child, inputs)),
+            await self._start(context, self._parent(*job), request, inputs),
             request=request,
             idempotency_key=call.idempotency_key,
             fingerprint=fingerprint,
@@ -111,7 +111,7 @@ class RunWrites:
         _check_key(call.idempotency_key)
         # A server that forwards this call again after an election must get the same run, and not a conflict.
         key = call.idempotency_key or call.options.request_id
-        fingerprint = _fingerprint(run.id)
+        fingerprint = fingerprint_of(run.id)
         if original := runs.with_key(self._core.snapshot(), job, key, fingerprint):
             return self._answer(context, original.run.id)
         runs.retryable(self._core.snapshot(), run.id)
@@ -121,10 +121,9 @@ class RunWrites:
                 "allocations with `nomadpy job eval -force-reschedule`, or submit a new version"
             )
         parent = self._parent(*job)
-        child = await self._child(context, parent, None if parent.periodic else row.request)
-        child = replace(_with_inputs(child, run.inputs), done_indexes=_done_indexes(run, child))
+        request = None if parent.periodic else row.request
         command = replace(
-            start_command(self._core, child),
+            await self._start(context, parent, request, run.inputs, previous=run),
             request=row.request,
             retry_of=run.id,
             idempotency_key=key,
@@ -140,7 +139,9 @@ class RunWrites:
         if run.finished and run.state != CANCELED:
             raise ConflictError(f'run {run.id} has already finished with the state "{run.state}"')
         job = core.snapshot().job(run.namespace, run.run_job_id)
-        if job is not None and not run.finished:
+        if not run.run_job_id and not run.finished:
+            await core.propose(commands.RunsCancel(run_ids=[run.id]))
+        elif job is not None and not run.finished:
             evaluation = new_evaluations.for_job(
                 job, "job-deregister", entropy=core.entropy, now_ns=core.clock.now_ns()
             )
@@ -178,21 +179,38 @@ class RunWrites:
             raise ConflictError(f'job "{job_id}" is stopped; start it with `nomadpy job start`')
         return job
 
-    async def _child(self, context: CallContext, parent: Job, request: RunRequest | None) -> Job:
-        """Return the job for a run. request: None to repeat a periodic launch."""
+    async def _start(
+        self,
+        context: CallContext,
+        parent: Job,
+        request: RunRequest | None,
+        inputs: Sequence[RunFile],
+        *,
+        previous: Run | None = None,
+    ) -> commands.RunStart | commands.WarmRunStart:
+        """Admit a run. request: None to repeat a periodic launch. previous: the run that it retries."""
         core = self._core
-        check_caller(context.principal, parent)
         try:
             check_launch(core, parent)
-            if request is None:
-                child = relaunched(parent, core.clock.now_ns(), core.entropy.uuid()[:8])
-                check_has_work(child)
-                return child
-            _check_accepts_runs(parent)
-            return await admit_run(self._services, context.principal, parent, request)
+            if request is not None and (command := start_without_child(core, parent, request)):
+                return _with_warm_inputs(command, inputs)
+            child = await self._child(context, parent, request)
         except ValidationError as error:
             # Nomad's routes report these with status 500.
             raise InvalidRequestError(error.message) from error
+        if previous is not None:
+            child = replace(child, done_indexes=_done_indexes(previous, child))
+        return start_command(core, _with_inputs(child, inputs))
+
+    async def _child(self, context: CallContext, parent: Job, request: RunRequest | None) -> Job:
+        core = self._core
+        check_caller(context.principal, parent)
+        if request is None:
+            child = relaunched(parent, core.clock.now_ns(), core.entropy.uuid()[:8])
+            check_has_work(child)
+            return child
+        _check_accepts_runs(parent)
+        return await admit_run(self._services, context.principal, parent, request)
 
     def _answer(self, context: CallContext, run_id: str) -> Answer:
         snapshot = self._core.snapshot()
@@ -232,8 +250,13 @@ def _with_inputs(child: Job, inputs: Sequence[RunFile]) -> Job:
     )
 
 
-def _fingerprint(*parts: object) -> str:
-    return hashlib.sha256(msgspec.json.encode(parts, order="sorted")).hexdigest()[:32]
+def _with_warm_inputs(
+    command: commands.WarmRunStart, inputs: Sequence[RunFile]
+) -> commands.WarmRunStart:
+    if not inputs:
+        return command
+    size = command.size + 2 * len(msgspec.msgpack.encode(inputs))
+    return replace(command, inputs=tuple(inputs), size=size)
 
 
 def _done_indexes(run: Run, child: Job) -> dict[str, list[int]] | None:

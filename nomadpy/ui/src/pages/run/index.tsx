@@ -41,6 +41,7 @@ export default function RunPage({ params }: PageProps) {
 
 function Summary({ run }: { run: Run }) {
   const meta = Object.entries(run.Meta).map(([name, value]) => `${name}=${value}`);
+  const logsJob = run.RunJobID || `${run.JobID}/workers`;
   return (
     <Box title="Summary">
       <Facts
@@ -52,7 +53,7 @@ function Summary({ run }: { run: Run }) {
           ["Metadata", meta.join(", ")],
           ["Inputs", run.Inputs.map((file) => `${file.Name} (${bytes(file.Size)})`).join(", ")],
           ["Retry of", run.RetryOf && <a href={runLink(run.RetryOf)}>{shortId(run.RetryOf)}</a>],
-          ["Logs", <a href={`${jobLink(run.RunJobID, run.Namespace)}/logs`}>{run.RunJobID}</a>],
+          ["Logs", <a href={`${jobLink(logsJob, run.Namespace)}/logs`}>{logsJob}</a>],
           ["ID", run.ID],
           ["Hidden from your token", run.Withheld.join(", ")],
         ]}

@@ -1,0 +1,89 @@
+"""Warm workers: allocations that stay alive and get the runs of their parent job as HTTP requests."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from nomadpy.models.base import Wire
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import Workers
+from nomadpy.models.jobs.run_files import RunFile, TaskOutput
+
+JOB_SUFFIX = "/workers"
+PORT_LABEL = "worker"
+"""The dynamic port that servers add for a worker on the host's network."""
+DEFAULT_PORT = 8000
+MAX_WORKERS = 1000
+MAX_CONCURRENCY = 100
+INLINE_BYTES = 16 << 10
+"""How much of a response is part of the result itself."""
+
+RUN_HEADER = "Nomad-Run-Id"
+TOKEN_HEADER = "Nomad-Worker-Token"  # noqa: S105
+PAYLOAD_HEADER = "Nomad-Payload"
+"""Present if the body is the run's payload, which may be JSON too."""
+PORT_VARIABLE = "PORT"
+HOST_VARIABLE = "NOMAD_WORKER_HOST"
+TOKEN_VARIABLE = "NOMAD_WORKER_TOKEN"  # noqa: S105
+FILE_FIELD = "input"
+PAYLOAD_FIELD = "Payload"
+
+Ending = Literal["succeeded", "rejected", "failed", "timed_out", "canceled", "interrupted"]
+"""How an execution ended. Only `failed` uses a retry. An `interrupted` run is not at fault, and is executed again."""
+Availability = Literal["ready", "draining", "gone"]
+
+
+class Worker(Wire, frozen=True, kw_only=True):
+    """A row of the workers table: an allocation whose task responds.
+
+    job_id: the job that callers name. session: changes whenever its node may have forgotten its runs. index: when the session began.
+    """
+
+    alloc_id: str
+    namespace: str
+    job_id: str
+    node_id: str
+    session: str
+    index: int
+    is_accepting: bool = True
+
+
+class Outcome(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """The end of one execution of a run. Its files are already stored."""
+
+    run_id: str
+    execution: int
+    ending: Ending
+    reason: str = ""
+    printed: TaskOutput | None = None
+    outputs: tuple[RunFile, ...] = ()
+
+    @property
+    def files(self) -> tuple[RunFile, ...]:
+        """The outputs and the stdout file."""
+        stdout = self.printed.stdout_file if self.printed else None
+        return (*self.outputs, stdout) if stdout else self.outputs
+
+
+class WorkerUpdate(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """What a node reports about one worker: an outcome, or else a new availability."""
+
+    alloc_id: str
+    session: str
+    outcome: Outcome | None = None
+    availability: Availability | None = None
+
+
+def workers_of(job: Job | None) -> Workers | None:
+    """Return the `workers` block of a job, or of the job that runs its workers."""
+    return job.run_policy.workers if job is not None and job.run_policy is not None else None
+
+
+def runs_workers(job: Job | None) -> bool:
+    """Whether this is the child job that servers derive from a `workers` block."""
+    return (
+        job is not None
+        and workers_of(job) is not None
+        and job.type == "service"
+        and job.id == job.parent_id + JOB_SUFFIX
+    )

@@ -1,0 +1,1 @@
+"""Warm workers: tasks that stay alive between runs, and scale with their job's queue."""

@@ -1,0 +1,65 @@
+"""Admit a job with workers, and its runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nomadpy.fsm.commands import WarmRunStart
+from nomadpy.jobspec.children import check_dispatch
+from nomadpy.jobspec.run_policy import check_overrides
+from nomadpy.jobspec.workers import warm_run
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
+from nomadpy.runtime.errors import ConflictError
+from nomadpy.server.kernel.core import Core
+from nomadpy.server.kernel.extensions import AdmissionRule, Submission
+from nomadpy.state.tables import run_limits
+
+_RUN_BYTES = 4000
+_BYTES_PER_CHARACTER = 4
+
+
+def start_command(core: Core, parent: Job, request: RunRequest) -> WarmRunStart | None:
+    """Return the command that queues a run for the job's workers, or None if it has none. Raises NomadError."""
+    rules = parent.parameterized_job
+    if rules is None or workers_of(parent) is None:
+        return None
+    meta = request.meta or {}
+    payload = request.payload or b""
+    check_dispatch(rules, payload, meta)
+    check_overrides(parent, request, core.settings.job_max_priority)
+    [group] = parent.task_groups or []
+    if parent.stop or not group.count:
+        state = "stopped; start it" if parent.stop else "scaled to zero; scale it up"
+        raise ConflictError(f'job "{parent.id}" is {state} first')
+    job = (parent.namespace, parent.id)
+    characters = sum(len(name) + len(value) for name, value in meta.items())
+    size = _RUN_BYTES + _BYTES_PER_CHARACTER * characters + len(payload)
+    # A full queue is rejected here too, so that a flood writes nothing.
+    run_limits.check_room(core.snapshot(), job, parent.run_policy, size)
+    return WarmRunStart(
+        run_id=core.entropy.uuid(),
+        job=job,
+        group=group.name,
+        priority=request.priority or parent.priority,
+        warm=warm_run(parent, request),
+        request=request,
+        size=size,
+    )
+
+
+class WorkerJobName(AdmissionRule):
+    """Keeps a user's job and a job's workers from taking each other's ID."""
+
+    def conflicts(self, job: Job, submission: Submission) -> Iterable[str]:
+        """See AdmissionRule."""
+        snapshot = submission.snapshot
+        if workers_of(job) is not None:
+            other = snapshot.job(job.namespace, job.id + JOB_SUFFIX)
+            if other is not None and not runs_workers(other):
+                yield f'its workers need the job ID "{other.id}", which is in use; rename or purge that job'
+        if job.id.endswith(JOB_SUFFIX):
+            owner = snapshot.job(job.namespace, job.id.removesuffix(JOB_SUFFIX))
+            if owner is not None and workers_of(owner) is not None:
+                yield f'this job ID belongs to the workers of job "{owner.id}"; choose another'

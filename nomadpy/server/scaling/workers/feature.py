@@ -1,0 +1,18 @@
+"""Register warm workers."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from nomadpy.server.core_server import CoreServer
+from nomadpy.server.scaling.workers.admission import WorkerJobName, start_command
+from nomadpy.server.scaling.workers.endpoints import WorkerEndpoints
+from nomadpy.server.scaling.workers.keeper import WorkerKeeper
+
+
+def register(server: CoreServer) -> None:
+    """Add the feature to a server."""
+    server.add_endpoints(WorkerEndpoints)
+    server.duties.add(WorkerKeeper(server.core))
+    server.extensions.admission_rules.append(WorkerJobName())
+    server.extensions.run_starters.append(partial(start_command, server.core))

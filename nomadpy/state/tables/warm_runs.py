@@ -1,0 +1,279 @@
+"""Give the runs of a job with warm workers to those workers, and record how each execution ended.
+
+Runs are assigned in the log: the entry that submits a run also gives it a free worker, and the entry that records a result
+gives that worker the next run. A run therefore takes two entries, and a new leader knows who has what. An outcome counts
+only if it names the worker's session and the run's current execution, so a run has one result however often it executes.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from nomadpy.jobspec.run_results import MAX_REASON, STOPPED_EARLY
+from nomadpy.models.allocations.terminal_status import client_terminal
+from nomadpy.models.jobs import run as states
+from nomadpy.models.jobs.run import RunInstance, RunTask, StoredRun, WarmRun
+from nomadpy.models.jobs.run_files import TaskOutput
+from nomadpy.models.jobs.workers import Outcome, Worker, WorkerUpdate, runs_workers, workers_of
+from nomadpy.models.nodes.node import NOT_RESPONDING
+from nomadpy.state.engine.table import ordered, select
+from nomadpy.state.engine.transaction import Transaction
+from nomadpy.state.reads import Reads
+from nomadpy.state.schema import RUN_BLOBS, RUNS, WORKERS, JobKey
+from nomadpy.state.tables import runs
+
+MAX_PASSED = 32
+"""How many waiting runs an idle worker can pass because they are not for it."""
+_STATES = {
+    "succeeded": states.SUCCEEDED,
+    "rejected": states.FAILED,
+    "failed": states.FAILED,
+    "timed_out": states.TIMED_OUT,
+}
+
+
+class _Candidate:
+    """A worker that accepts runs."""
+
+    __slots__ = ("free", "job_index", "worker")
+
+    def __init__(self, worker: Worker, job_index: int, free: int) -> None:
+        self.worker = worker
+        self.job_index = job_index
+        self.free = free
+
+
+def start(tx: Transaction, row: StoredRun) -> None:
+    """Store a new run, and give it to a free worker unless other runs are waiting."""
+    job = (row.run.namespace, row.run.job_id)
+    if not tx.rows(RUNS).count("waiting", job) and (chosen := _choose(row, _candidates(tx, job))):
+        row = _assigned(tx, row, chosen.worker)
+    tx.put(RUNS, row.run.id, row)
+
+
+def assignments(reads: Reads, job: JobKey) -> list[tuple[StoredRun, Worker]]:
+    """Return the waiting runs that can start now, each with its worker."""
+    rows = reads.rows(RUNS)
+    if not rows.count("waiting", job):
+        return []
+    candidates = _candidates(reads, job)
+    free = sum(candidate.free for candidate in candidates)
+    if not free:
+        return []
+    queue = ordered(rows, RUNS, "waiting").between(job, (*job, float("inf")))
+    pairs = []
+    for row in itertools.islice(queue, free + MAX_PASSED):
+        if chosen := _choose(row, candidates):
+            chosen.free -= 1
+            pairs.append((row, chosen.worker))
+            if len(pairs) == free:
+                break
+    return pairs
+
+
+def assign(tx: Transaction, job: JobKey) -> None:
+    """Start the job's waiting runs on its free workers."""
+    for row, worker in assignments(tx, job):
+        tx.put(RUNS, row.run.id, _assigned(tx, row, worker))
+
+
+def _candidates(reads: Reads, job: JobKey) -> list[_Candidate]:
+    candidates = []
+    for worker in select(reads.rows(WORKERS), "job", job):
+        alloc = reads.alloc(worker.alloc_id)
+        node = reads.node(worker.node_id)
+        if alloc is None or node is None or not worker.is_accepting:
+            continue
+        settings = workers_of(alloc.job)
+        is_wanted = alloc.desired_status == "run" and not client_terminal(alloc)
+        if settings and is_wanted and node.status_description != NOT_RESPONDING:
+            free = settings.concurrency - reads.rows(RUNS).count("worker", worker.alloc_id)
+            candidates.append(_Candidate(worker, settings.parent_index, max(free, 0)))
+    return candidates
+
+
+def _choose(row: StoredRun, candidates: list[_Candidate]) -> _Candidate | None:
+    """Return the least busy worker for a run. A retry waits for another node, because a broken one is always free."""
+    warm = _progress(row)
+    current = [candidate for candidate in candidates if candidate.job_index >= warm.job_index]
+    untried = [
+        candidate for candidate in current if candidate.worker.node_id not in warm.failed_nodes
+    ]
+    best = max(untried or current, key=lambda candidate: candidate.free, default=None)
+    return best if best is not None and best.free else None
+
+
+def _assigned(tx: Transaction, row: StoredRun, worker: Worker) -> StoredRun:
+    warm = _progress(row)
+    run = replace(
+        row.run,
+        state=states.RUNNING,
+        reason="",
+        alloc_id=worker.alloc_id,
+        start_time=row.run.start_time or tx.now_ns,
+        modify_index=tx.index,
+    )
+    warm = replace(warm, worker=worker.alloc_id, executions=warm.executions + 1, index=tx.index)
+    return replace(row, run=run, warm=warm)
+
+
+def report(tx: Transaction, node_id: str, updates: Iterable[WorkerUpdate]) -> None:
+    """Apply a node's updates. Those that are out of date change nothing."""
+    jobs: dict[JobKey, None] = {}
+    for update in updates:
+        worker = tx.rows(WORKERS).get(update.alloc_id)
+        if worker is not None and worker.node_id != node_id:
+            continue
+        if worker is None or worker.session != update.session:
+            if update.availability != "ready":
+                continue
+            worker = _begin_session(tx, node_id, update)
+        elif update.outcome is not None:
+            _record(tx, worker, update.outcome)
+        elif update.availability == "gone":
+            remove_worker(tx, worker.alloc_id)
+        else:
+            worker = replace(worker, is_accepting=update.availability == "ready")
+            tx.put(WORKERS, worker.alloc_id, worker)
+        if worker is not None:
+            jobs[worker.namespace, worker.job_id] = None
+    for job in jobs:
+        assign(tx, job)
+
+
+def _begin_session(tx: Transaction, node_id: str, update: WorkerUpdate) -> Worker | None:
+    alloc = tx.alloc(update.alloc_id)
+    if alloc is None or alloc.job is None or alloc.node_id != node_id:
+        return None
+    if not runs_workers(alloc.job) or is_lost(tx, alloc.id):
+        return None
+    remove_worker(tx, alloc.id)
+    worker = Worker(
+        alloc_id=alloc.id,
+        namespace=alloc.namespace,
+        job_id=alloc.job.parent_id,
+        node_id=node_id,
+        session=update.session,
+        index=tx.index,
+    )
+    tx.put(WORKERS, alloc.id, worker)
+    return worker
+
+
+def is_lost(reads: Reads, alloc_id: str) -> bool:
+    """Whether no result can be expected from a worker's allocation."""
+    alloc = reads.alloc(alloc_id)
+    if alloc is None or client_terminal(alloc) or alloc.client_status == "unknown":
+        return True
+    node = reads.node(alloc.node_id)
+    return node is None or node.status in ("down", "disconnected")
+
+
+def remove_worker(tx: Transaction, alloc_id: str) -> None:
+    """Forget a worker, and put its runs back in the queue."""
+    if worker := tx.delete(WORKERS, alloc_id):
+        for row in select(tx.rows(RUNS), "worker", alloc_id):
+            lost = Outcome(
+                run_id=row.run.id,
+                execution=_progress(row).executions,
+                ending="interrupted",
+                reason="its worker was lost",
+            )
+            _record(tx, worker, lost)
+
+
+def _record(tx: Transaction, worker: Worker, outcome: Outcome) -> None:
+    row = tx.rows(RUNS).get(outcome.run_id)
+    warm = row.warm if row is not None else None
+    if row is None or warm is None:
+        return
+    if warm.worker != worker.alloc_id or warm.executions != outcome.execution:
+        return
+    blobs = tx.rows(RUN_BLOBS)
+    if any(file.size and not blobs.get((worker.namespace, file.digest)) for file in outcome.files):
+        reason = "its outputs were deleted before its result was recorded"
+        outcome = replace(outcome, ending="interrupted", reason=reason, printed=None, outputs=())
+    runs_again = outcome.ending == "interrupted" or (outcome.ending == "failed" and warm.retries)
+    if not runs_again or warm.is_canceled:
+        is_stopped = runs_again or outcome.ending == "canceled"
+        state = states.CANCELED if is_stopped else _STATES[outcome.ending]
+        _finish(tx, row, state, _instance(tx, row, worker, outcome, state))
+        return
+    warm = replace(warm, worker="")
+    if outcome.ending == "failed":
+        failed_nodes = tuple(dict.fromkeys((*warm.failed_nodes, worker.node_id)))
+        warm = replace(warm, retries=warm.retries - 1, failed_nodes=failed_nodes, is_delayed=True)
+    reason = f"waiting to run again: {outcome.reason}"[:MAX_REASON]
+    run = replace(row.run, reason=reason, modify_index=tx.index)
+    tx.put(RUNS, run.id, replace(row, run=run, warm=warm))
+
+
+def _instance(
+    reads: Reads, row: StoredRun, worker: Worker, outcome: Outcome, state: str
+) -> RunInstance:
+    warm = _progress(row)
+    printed = outcome.printed or TaskOutput(task=warm.task)
+    exit_code = {states.SUCCEEDED: 0, states.FAILED: 1}.get(state)
+    task = RunTask(
+        task=warm.task,
+        exit_code=exit_code,
+        stdout=printed.stdout,
+        stdout_file=printed.stdout_file,
+        stdout_problem=printed.stdout_problem,
+        stderr_tail=printed.stderr_tail,
+    )
+    node = reads.node(worker.node_id)
+    return RunInstance(
+        group=next(iter(row.run.counts)),
+        index=0,
+        state=state,
+        reason=STOPPED_EARLY if state == states.CANCELED else outcome.reason[:MAX_REASON],
+        exit_code=exit_code,
+        attempts=warm.executions,
+        alloc_id=worker.alloc_id,
+        node_name=node.name if node is not None else "",
+        outputs=outcome.outputs,
+        tasks=(task,),
+    )
+
+
+def _finish(tx: Transaction, row: StoredRun, state: str, instance: RunInstance | None) -> None:
+    has_failed = state in (states.FAILED, states.TIMED_OUT)
+    result = replace(
+        row.run,
+        state=state,
+        finished=True,
+        reason=instance.reason if instance else STOPPED_EARLY,
+        exit_code=instance.exit_code if instance else None,
+        alloc_id=row.run.alloc_id if has_failed else "",
+        task=_progress(row).task if has_failed else "",
+        failed_indexes={} if state == states.SUCCEEDED else {name: [0] for name in row.run.counts},
+        instances=(instance,) if instance else (),
+    )
+    job = tx.job(result.namespace, result.job_id)
+    finished = runs.concluded(tx, replace(row, warm=None), result, job.run_policy if job else None)
+    tx.put(RUNS, result.id, finished)
+
+
+def cancel(tx: Transaction, row: StoredRun) -> None:
+    """End a waiting run, or have its worker stop it."""
+    warm = _progress(row)
+    if not warm.worker:
+        _finish(tx, row, states.CANCELED, None)
+    elif not warm.is_canceled:
+        tx.put(RUNS, row.run.id, replace(row, warm=replace(warm, is_canceled=True, index=tx.index)))
+
+
+def resume(tx: Transaction, run_id: str, execution: int) -> None:
+    """End the retry delay that followed an execution."""
+    row = tx.rows(RUNS).get(run_id)
+    if row is not None and row.warm and row.warm.is_delayed and row.warm.executions == execution:
+        tx.put(RUNS, run_id, replace(row, warm=replace(row.warm, is_delayed=False)))
+
+
+def _progress(row: StoredRun) -> WarmRun:
+    assert row.warm is not None
+    return row.warm
