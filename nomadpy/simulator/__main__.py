@@ -167,8 +167,6 @@ def _check(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None
         parser.error("--updates cannot be combined with --crowded or --agents")
     if options.releases and real:
         parser.error("--releases needs --agents simulated")
-    if options.runs and real:
-        parser.error("--runs needs --agents simulated")
     if options.frameworks and real:
         parser.error("--frameworks needs --agents simulated")
     others = (

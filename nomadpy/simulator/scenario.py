@@ -45,6 +45,7 @@ from nomadpy.simulator.workloads.subnets import SubnetUsers
 from nomadpy.simulator.workloads.updates import UpdateUser
 from nomadpy.simulator.workloads.virtual_addresses import VirtualAddressUsers
 from nomadpy.simulator.workloads.volumes import VolumeUser, check_volumes
+from nomadpy.simulator.workloads.warm_runs import WarmRunWorkload
 
 FORM_S = 60.0
 SETTLE_S = 240.0
@@ -105,7 +106,7 @@ def run_seed(
     - claims: add tenants that compete for ports and host names (workloads/port_claims.py).
     - kv: add KV transactions and locks (workloads/kv.py).
     - subnets: add hosts that join and leave the cluster network, and services with virtual addresses.
-    - runs: add a caller that submits, cancels and retries runs (workloads/runs.py).
+    - runs: add a caller that submits, cancels and retries runs (workloads/runs.py). On real agents, warm workers execute them.
     - releases: add a user who deploys, rolls back and scales a stack (workloads/releases.py).
     """
 
@@ -183,7 +184,8 @@ async def _run(
     watch = Watch(cluster, updates=updates)
     watches.append(watch)
     keys = KVWorkload(cluster, seed, watch.violations) if kv else None
-    caller = RunWorkload(cluster, seed, watch.violations) if runs else None
+    make_caller = WarmRunWorkload if real_agents else RunWorkload
+    caller = make_caller(cluster, seed, watch.violations) if runs else None
     deployer = ReleaseWorkload(cluster, seed, watch.violations) if releases else None
     agents = AgentWatch(cluster) if real_agents else None
     faults = (AgentFaults if real_agents else Faults)(cluster, SeededEntropy(f"{seed}-faults"))

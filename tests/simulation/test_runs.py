@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.agent.workers.worker import Worker
 from nomadpy.jobspec import run_results
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import runs
@@ -29,3 +30,20 @@ def test_every_run_has_exactly_one_result():
 def test_control_a_broken_build_is_caught(monkeypatch, module, name, broken, expected):
     monkeypatch.setattr(module, name, broken)
     assert expected in run_seed(1, runs=True, trouble_s=3.0).violation
+
+
+@pytest.mark.slow
+@pytest.mark.seeded
+def test_every_run_of_warm_workers_has_exactly_one_result():
+    verdicts = [run_seed(seed, runs=True, real_agents=True, trouble_s=20.0) for seed in SEEDS]
+    assert {verdict.seed: verdict.violation for verdict in verdicts if verdict.violation} == {}
+
+
+@pytest.mark.slow
+def test_control_work_that_goes_on_after_its_result_is_caught(monkeypatch):
+    def abandon(worker, execution, ending):
+        execution.task.cancel()
+        worker._finish(execution, execution.outcome(ending))
+
+    monkeypatch.setattr(Worker, "_end_early", abandon)
+    assert "at once" in run_seed(1, runs=True, real_agents=True, trouble_s=10.0).violation

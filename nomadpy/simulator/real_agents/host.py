@@ -25,6 +25,7 @@ from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.simulator.cluster import SimClient, SimCluster, machine_named
 from nomadpy.simulator.loop import process_of
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver
+from nomadpy.simulator.real_agents.scripted_workers import Execution, ScriptedExchange
 from nomadpy.simulator.real_agents.side_effects import AllocEffects, SideEffects, TaskEffects
 from nomadpy.simulator.real_agents.storage import (
     DamageableState,
@@ -71,6 +72,7 @@ class RealClient(SimClient):
         self.directories = HostDirectories()
         self.effects = SideEffects()
         self.driver = ScriptedDriver("mock_driver", self._script)
+        self.executions: list[Execution] = []
         self.storage: ProcessStorage | None = None
         self.csi_host: PluginHost | None = None
         # Allocations that lost a stored record, or lost a task to a power failure.
@@ -127,6 +129,7 @@ class RealClient(SimClient):
                 directories=storage.directories,
                 credentials=NoCredentials(),
                 csi_host=self.csi_host,
+                open_worker=lambda task: ScriptedExchange(task, self.driver, self.executions),
                 disk_migration=self.disk_migration,
             ),
             extensions=Extensions(

@@ -8,6 +8,7 @@ After healing, every run has the outcome that its job was written to have.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Any
 
 import msgspec
@@ -35,23 +36,13 @@ _OUTCOMES = {"runs-good": SUCCEEDED, "runs-bad": FAILED}
 class RunWorkload:
     """The caller and its checks."""
 
+    job_ids: Collection[str] = _OUTCOMES.keys()
+
     def __init__(self, cluster: SimCluster, seed: int, violations: list[str]) -> None:
         self._cluster = cluster
-        self._entropy = entropy = SeededEntropy(f"{seed}-runs")
+        self._entropy = SeededEntropy(f"{seed}-runs")
         self._violations = violations
-        self._requests = [
-            RunSubmit(
-                job_id=entropy.choice(list(_OUTCOMES)),
-                request=RunRequest(
-                    meta={"key": str(key)},
-                    count=entropy.choice((1, 3)),
-                    priority=entropy.choice((20, 50)),
-                    retries=entropy.choice((0, 1)),
-                ),
-                idempotency_key=str(key),
-            )
-            for key in range(REQUESTS)
-        ]
+        self._requests = [self._request(str(key)) for key in range(REQUESTS)]
         self._acknowledged: list[Run] = []
         self._canceled: set[str] = set()
 
@@ -61,7 +52,7 @@ class RunWorkload:
         store = server.process.store
 
         def check(changes: ChangeSet) -> None:
-            problems = (_problem(store.snapshot(), change) for change in changes.changes)
+            problems = (self._problem(store.snapshot(), change) for change in changes.changes)
             self._violations.extend(filter(None, problems))
 
         store.subscribe(check, (RUNS.name, ALLOCS.name))
@@ -100,19 +91,19 @@ class RunWorkload:
         for run in self._acknowledged:
             if run.create_index > restored_at and rows.get(run.id) is None:
                 raise ViolationError(f"the acknowledged run {run.id} was lost")
-        for run in (row.run for row in values(rows) if row.run.job_id in _OUTCOMES):
+        for run in (row.run for row in values(rows) if row.run.job_id in self.job_ids):
             if not run.finished:
-                return f"{run.run_job_id} is {run.state}"
+                return f"run {run.id} is {run.state}: {run.reason}"
             # After a restore, clients report the allocations that were stopped in the meantime as complete.
             is_canceled = run.state == CANCELED and run.id in self._canceled
             if run.create_index > restored_at and not is_canceled:
-                _check_outcome(run)
+                self._check_outcome(run)
         return ""
 
     async def _submit(self, request: RunSubmit) -> bool:
         answer = await self._call(runs.SUBMIT, request)
         if answer is None:
-            await self._call(jobs.REGISTER, JobWrite(job=_job(request.job_id)))
+            await self._call(jobs.REGISTER, JobWrite(job=self._job(request.job_id)))
             return False
         self._acknowledged.append(msgspec.json.decode(answer.body, type=Run))
         return True
@@ -125,45 +116,57 @@ class RunWorkload:
         except (TimeoutError, NomadError):
             return None
 
-
-def _job(job_id: str) -> dict[str, Any]:
-    task = {
-        "Name": "task",
-        "Driver": "mock_driver",
-        "Config": {"run_for": 2, "exit_code": int(_OUTCOMES[job_id] == FAILED)},
-        "Resources": {"CPU": 1200, "MemoryMB": 20},
-    }
-    return {
-        "ID": job_id,
-        "Type": "batch",
-        "ParameterizedJob": {"MetaRequired": ["key"]},
-        "RunPolicy": {"MaxCount": 3, "MaxRetries": 1},
-        "TaskGroups": [{"Name": "group", "Tasks": [task]}],
-    }
-
-
-def _check_outcome(run: Run) -> None:
-    expected = _OUTCOMES[run.job_id]
-    states = [instance.state for instance in run.instances]
-    if run.state != expected or states != [expected] * run.counts["group"]:
-        raise ViolationError(
-            f"{run.run_job_id} should have {expected}, but is {run.state} with {states}: {run.reason}"
+    def _request(self, key: str) -> RunSubmit:
+        entropy = self._entropy
+        return RunSubmit(
+            job_id=entropy.choice(list(_OUTCOMES)),
+            request=RunRequest(
+                meta={"key": key},
+                count=entropy.choice((1, 3)),
+                priority=entropy.choice((20, 50)),
+                retries=entropy.choice((0, 1)),
+            ),
+            idempotency_key=key,
         )
 
+    def _job(self, job_id: str) -> dict[str, Any]:
+        task = {
+            "Name": "task",
+            "Driver": "mock_driver",
+            "Config": {"run_for": 2, "exit_code": int(_OUTCOMES[job_id] == FAILED)},
+            "Resources": {"CPU": 1200, "MemoryMB": 20},
+        }
+        return {
+            "ID": job_id,
+            "Type": "batch",
+            "ParameterizedJob": {"MetaRequired": ["key"]},
+            "RunPolicy": {"MaxCount": 3, "MaxRetries": 1},
+            "TaskGroups": [{"Name": "group", "Tasks": [task]}],
+        }
 
-def _problem(snapshot: Snapshot, change: Change) -> str:
-    if change.table == RUNS.name and change.before is not None:
-        return f"the result of run {change.key} changed" if change.before.run.finished else ""
-    if change.before is not None:
+    def _check_outcome(self, run: Run) -> None:
+        expected = _OUTCOMES[run.job_id]
+        states = [instance.state for instance in run.instances]
+        if run.state != expected or states != [expected] * run.counts["group"]:
+            raise ViolationError(
+                f"{run.run_job_id} should have {expected}, but is {run.state} with {states}: {run.reason}"
+            )
+
+    def _problem(self, snapshot: Snapshot, change: Change) -> str:
+        if change.table == RUNS.name and change.before is not None:
+            return f"the result of run {change.key} changed" if change.before.run.finished else ""
+        if change.before is not None:
+            return ""
+        if change.table == RUNS.name and change.after.run.job_id in self.job_ids:
+            run = change.after.run
+            for other in (
+                row.run for row in values(snapshot.rows(RUNS)) if row is not change.after
+            ):
+                is_same_attempt = other.meta == run.meta and other.attempt == run.attempt
+                if is_same_attempt or (run.run_job_id and other.run_job_id == run.run_job_id):
+                    return f"one request has two runs: {other.id} and {run.id}"
+        if change.table == ALLOCS.name:
+            row = snapshot.newest_run(DEFAULT_NAMESPACE, change.after.job_id)
+            if row is not None and row.run.finished:
+                return f"{change.after.job_id} was placed after its run had {row.run.state}"
         return ""
-    if change.table == RUNS.name and change.after.run.job_id in _OUTCOMES:
-        run = change.after.run
-        for other in (row.run for row in values(snapshot.rows(RUNS)) if row is not change.after):
-            is_same_attempt = other.meta == run.meta and other.attempt == run.attempt
-            if is_same_attempt or other.run_job_id == run.run_job_id:
-                return f"one request has two runs: {other.run_job_id} and {run.run_job_id}"
-    if change.table == ALLOCS.name:
-        row = snapshot.newest_run(DEFAULT_NAMESPACE, change.after.job_id)
-        if row is not None and row.run.finished:
-            return f"{change.after.job_id} was placed after its run had {row.run.state}"
-    return ""
