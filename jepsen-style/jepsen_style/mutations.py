@@ -31,6 +31,8 @@ from nomadpy.models.access.variable import Written
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.csi.attachment import Attachment
+from nomadpy.models.jobs.run_files import TaskOutput
+from nomadpy.models.jobs.workers import WorkerUpdate
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.models.scheduling.plan import Plan
 from nomadpy.runtime import logs
@@ -63,6 +65,8 @@ SERVER_MUTATIONS = {
     "reuse-subnet": "assign every node the first subnet of the cluster network",
     "csi-skip-detach": "release the CSI volumes of a lost node without detaching them",
     "csi-silent-wait": "give no reason for what a CSI claim is waiting for",
+    "ignore-run-key": "start a new warm run for an idempotency key that already has one",
+    "swap-response": "record the previous response as the result of every 10th warm run",
 }
 AGENT_MUTATIONS = {
     "forget-task": "fail to recover tasks after an agent restart",
@@ -83,6 +87,7 @@ _DROP_EVERY = 40
 _FORGET_EVERY = 10
 _SLEEP_EVERY = 4
 _BACK_EVERY = 10
+_SWAP_EVERY = 10
 
 Propose = Callable[..., Awaitable[Applied]]
 
@@ -132,6 +137,8 @@ def break_server(server: Server, name: str) -> None:
             "place-twice": _place_twice,
             "overcommit": _overcommit,
             "bless-deployment": _bless,
+            "ignore-run-key": _ignore_run_key,
+            "swap-response": _swap_responses,
         }[name](server, server.core.propose)
         _replace(server.core, "propose", propose)
 
@@ -201,6 +208,37 @@ def _drop_writes(server: Server, propose: Propose) -> Propose:
                 create_index=index, modify_index=index, create_time=now_ns, modify_time=now_ns
             )
             return Applied(index=index, value=msgspec.to_builtins(value))
+        return await propose(command, **options)
+
+    return broken
+
+
+def _ignore_run_key(_: Server, propose: Propose) -> Propose:
+    async def broken(command: Command, **options: Any) -> Applied:
+        if isinstance(command, commands.WarmRunStart):
+            command = msgspec.structs.replace(command, idempotency_key="")
+        return await propose(command, **options)
+
+    return broken
+
+
+def _swap_responses(_: Server, propose: Propose) -> Propose:
+    count = itertools.count(1)
+    previous: TaskOutput | None = None
+
+    def swapped(update: WorkerUpdate) -> WorkerUpdate:
+        nonlocal previous
+        if update.outcome is None:
+            return update
+        if next(count) % _SWAP_EVERY:
+            previous = update.outcome.printed
+            return update
+        outcome = msgspec.structs.replace(update.outcome, printed=previous)
+        return msgspec.structs.replace(update, outcome=outcome)
+
+    async def broken(command: Command, **options: Any) -> Applied:
+        if isinstance(command, commands.WorkersReport):
+            command = msgspec.structs.replace(command, updates=list(map(swapped, command.updates)))
         return await propose(command, **options)
 
     return broken

@@ -57,6 +57,8 @@ def refute(store: Path, mutation: str, workload: str, *words: str, seconds: int 
         pytest.param("place-twice", "placement", "placement", "twice", marks=real),
         # Either CPU or a port, whichever runs out first.
         pytest.param("overcommit", "capacity", "capacity", "allocated|assigned twice", marks=real),
+        pytest.param("ignore-run-key", "warm-runs", "warm-runs", r"has \d+ runs", marks=real),
+        pytest.param("swap-response", "warm-runs", "warm-runs", "no execution", marks=real),
         pytest.param("reuse-subnet", "subnets", "subnets", "two nodes", marks=long),
     ],
 )

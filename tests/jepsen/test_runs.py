@@ -120,6 +120,15 @@ def test_a_server_that_answers_reads_without_asking_the_leader_is_detected(kit: 
     assert "around the violation" in (kit.store / "latest" / "report.html").read_text()
 
 
+@pytest.mark.rotating(12)
+def test_warm_runs_have_one_result_while_leaders_nodes_and_workers_are_killed(kit: Kit) -> None:
+    faults = ("--workload", "warm-runs", "--nemesis", "kill-leader,kill-agent,worker-kill")
+    done = kit.run(*faults, "--time-limit", "35", "--liveness", "4")
+    assert done.returncode == 0, done.stdout
+    assert kit.results()["warm-runs"] is True
+    assert kit.leftovers() == []
+
+
 def _wait_for_fault(output: IO[str]) -> None:
     for line in output:
         if ": server-" in line or "-/->" in line:

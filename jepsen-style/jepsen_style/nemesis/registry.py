@@ -40,6 +40,7 @@ from jepsen_style.nemesis.procedures import StaleRestore
 from jepsen_style.nemesis.process import Kill, Pause, RestartAll, RollingRestart
 from jepsen_style.nemesis.resource import LittleCpu, NoMemoryYet, NoThreads, OutOfMemory
 from jepsen_style.nemesis.trust import RevokeClient, RevokeServer, RotateCa
+from jepsen_style.nemesis.workers import KillWorkers
 
 Make = Callable[[OwnCluster, Note], Nemesis]
 
@@ -294,6 +295,7 @@ NEMESES: dict[str, Kind] = {
         IsolateHost, "isolate a client node from all other nodes", AGENTS | {"hosts"}, alone=True
     ),
     "drain-agent": Kind(DrainAgent, "drain a client node", AGENTS, alone=True),
+    "worker-kill": Kind(KillWorkers, "SIGKILL some warm workers", AGENTS),
     "partition-agents": Kind(
         PartitionAgents,
         "isolate one or all client nodes from the servers",

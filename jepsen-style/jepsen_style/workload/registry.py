@@ -14,6 +14,7 @@ from jepsen_style.workload.soak import Soak
 from jepsen_style.workload.stack import StackLedger
 from jepsen_style.workload.subnets import Subnets
 from jepsen_style.workload.survive import Survive
+from jepsen_style.workload.warm_runs import WarmRuns
 from nomadpy.faults.workloads.base import Workload
 from nomadpy.faults.workloads.registry import API_WORKLOADS
 
@@ -30,6 +31,7 @@ WORKLOADS: dict[str, type[Workload]] = {
             Subnets,
             Addresses,
             CSI,
+            WarmRuns,
             FencedLedger,
             ReplicatedLedger,
             AsynchronousLedger,

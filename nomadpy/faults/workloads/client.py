@@ -24,12 +24,16 @@ class OutcomeUnknownError(Exception):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A response with a status below 500. `body` is parsed JSON or text, and `index` is X-Nomad-Index or 0."""
+    """A response with a status below 500. `body` is parsed JSON or text, and `index` is X-Nomad-Index or 0.
+
+    next_token: selects the next page of a list, if there is one.
+    """
 
     status: int
     body: Any
     index: int
     raw: bytes = b""
+    next_token: str = ""
 
 
 class NodeClient:
@@ -73,7 +77,8 @@ class NodeClient:
         except ValueError:
             parsed = text
         index = int(response.headers.get("X-Nomad-Index") or 0)
-        return Answer(response.status, parsed, index, raw)
+        next_token = response.headers.get("X-Nomad-NextToken", "")
+        return Answer(response.status, parsed, index, raw, next_token)
 
     def rows(self, path: str, prefix: str) -> list[Any]:
         """List the objects under a prefix. Raises as `send` does, or NotDoneError if rejected."""
