@@ -1,4 +1,4 @@
-"""300 runs of ffmpeg on three default hosts, through a killed leader and a destroyed host."""
+"""300 runs of ffmpeg and a stream of warm runs on three default hosts, through a killed leader and a destroyed host."""
 
 import hashlib
 import random
@@ -12,6 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.drill.default_site import default_site
+from tests.support.drill.warm_calls import WarmCalls
+from tests.support.drill.work_server import work_server
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -59,9 +61,7 @@ def push_ffmpeg(site):
         for path in ("/usr/bin/ffmpeg", *sorted(set(re.findall(r"(/\S+) \(0x", linked)))):
             archive.add(path)
     site.laptop.host.run("docker import ffmpeg.tar ffmpeg:local")
-    return re.search(r"nomadpy\.internal/\S+@sha256:\w+", site.nomadpy("image push ffmpeg:local"))[
-        0
-    ]
+    return site.push_image("ffmpeg:local")
 
 
 def write_inputs(project, scratch):
@@ -96,13 +96,19 @@ def stored_on(host):
 
 def test_every_run_has_one_result_and_the_right_output(tmp_path_factory, tmp_path):
     assert shutil.which("ffmpeg"), "ffmpeg is missing: install the ffmpeg package"
-    with ThreadPoolExecutor() as pool, default_site(tmp_path_factory.mktemp("journals")) as site:
+    with (
+        ThreadPoolExecutor() as pool,
+        default_site(tmp_path_factory.mktemp("journals")) as site,
+        work_server() as ledger,
+    ):
         site.create_cluster()
         project = site.project
         expected = write_inputs(project, tmp_path)
         (project / "encode.hcl").write_text(JOB.replace("IMAGE", push_ffmpeg(site)))
         (project / "encode.py").write_text(SCRIPT)
         site.nomadpy("job run encode.hcl")
+        warm_calls = WarmCalls(site, ledger)
+        warm_calls.start(pool)
         script = pool.submit(site.laptop.type_in, f"{sys.executable} encode.py")
 
         def finished():
@@ -121,11 +127,14 @@ def test_every_run_has_one_result_and_the_right_output(tmp_path_factory, tmp_pat
         leader_of(site).kill("nomadpy")
         reach(120)
         wait(site.has_every_host, "the former leader to return")
+        interrupted = warm_calls.hold_a_run_on(site.hosts[0])
         # The laptop's context names this host.
         wait(lambda: site.hosts[0] in site.hosts_of("ffmpeg"), "a run on the first host")
         site.hosts[0].power_off()
+        warm_calls.release()
         print(f"Destroyed the first host after {len(finished())} results")
         script.result()
+        warm_calls.check(interrupted)
 
         runs = site.get("/v1/job/encode/runs?per_page=1000")
         assert sorted(int(run["Meta"]["number"]) for run in runs) == list(range(RUNS))

@@ -154,6 +154,11 @@ class DefaultSite:
     def nomadpy(self, arguments, *, fails=False):
         return self.laptop.type_in(f"nomadpy {arguments}", fails=fails)
 
+    def push_image(self, name):
+        """Copy one of the laptop's images to the cluster, and return its reference there."""
+        printed = self.nomadpy(f"image push {name}")
+        return re.search(r"nomadpy\.internal/\S+@sha256:\w+", printed)[0]
+
     def get(self, path):
         """Query the API with the laptop's context. Raises ApiError."""
         done = self.laptop.attempt(f"nomadpy operator api -X GET '{path}'", "2>../errors")
