@@ -35,6 +35,7 @@ NOT_RUN = {
     "docs/guide/team.md": 2,
     "docs/guide/update.md": 1,
     "docs/guide/upgrade.md": 1,
+    "docs/guide/workers.md": 1,
     "docs/how-to/cloud-networks.md": 1,
     "docs/how-to/data-jobs.md": 3,
     "docs/how-to/host-disks.md": 1,
