@@ -110,6 +110,7 @@ from nomadpy.server.workloads.jobs.periodic import PeriodicJobs
 from nomadpy.server.workloads.jobs.plan import JobPlan
 from nomadpy.server.workloads.jobs.reads import JobReads
 from nomadpy.server.workloads.jobs.writes import JobWrites
+from nomadpy.server.workloads.runs.archiver import RunArchiver
 from nomadpy.server.workloads.runs.cancellation import BulkCancellation, StartDeadlines
 from nomadpy.server.workloads.runs.reads import RunReads
 from nomadpy.server.workloads.runs.retention import RunRetention
@@ -247,6 +248,7 @@ class CoreServer:
         duties.add(Garbage(core, run_blocking, before_deleting=recorder.flush))
         duties.add(PeriodicJobs(core))
         duties.add(RunRetention(core))
+        duties.add(RunArchiver(core, run_blocking))
         duties.add(StartDeadlines(core))
         self.queue = duties.add(EvalQueue(core))
         self.workers = duties.add(

@@ -6,7 +6,7 @@ Lists are in key order unless the docstring says otherwise; a missing row is Non
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 import msgspec
@@ -53,7 +53,7 @@ from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import Rank
-from nomadpy.state import schema
+from nomadpy.state import archived_runs, run_locator, schema
 from nomadpy.state.claim_index import ANY_PROXY_PORT, ClaimKey
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.table import (
@@ -287,20 +287,30 @@ class Reads:
             alloc for job in jobs for alloc in select(self.rows(schema.ALLOCS), "live_job", job)
         ]
 
+    def run(self, run_id: str) -> StoredRun | None:
+        """One run, which may be archived."""
+        row = self.rows(schema.RUNS).get(run_id)
+        return row or archived_runs.find(self, run_locator.id_name(run_id))
+
     def newest_run(self, namespace: str, job_id: str) -> StoredRun | None:
         """The newest run of a dispatched, launched or plain batch job, which may have been garbage collected."""
-        rows = select(self.rows(schema.RUNS), "run_job", (namespace, job_id))
-        return max(rows, key=lambda row: row.run.create_index, default=None)
+        return self._newest_run((namespace, job_id), lambda _: True)
 
     def run_of(self, job: Job) -> StoredRun | None:
         """The newest run of one version of a job. A stopped version has the run that came before it."""
-        rows = (
-            row
-            for row in select(self.rows(schema.RUNS), "run_job", (job.namespace, job.id))
-            if row.job_create_index == job.create_index
-            and (row.job_version <= job.version if job.stop else row.job_version == job.version)
-        )
-        return max(rows, key=lambda row: row.run.create_index, default=None)
+
+        def is_of_version(row: StoredRun) -> bool:
+            if row.job_create_index != job.create_index:
+                return False
+            return row.job_version <= job.version if job.stop else row.job_version == job.version
+
+        return self._newest_run((job.namespace, job.id), is_of_version)
+
+    def _newest_run(
+        self, job: schema.JobKey, accept: Callable[[StoredRun], bool]
+    ) -> StoredRun | None:
+        rows = select(self.rows(schema.RUNS), "run_job", job)
+        return archived_runs.newest(self, run_locator.run_job_name(*job), rows, accept)
 
     # -- nodes ----------------------------------------------------------------------------------
 

@@ -64,8 +64,15 @@ from nomadpy.models.jobs.job import (
     scaling_policies_of,
 )
 from nomadpy.models.jobs.queued_child import QueuedChild
-from nomadpy.models.jobs.run import QUEUED, RunNotice, StoredRun
-from nomadpy.models.jobs.run_files import ReportedResult, RunBlob
+from nomadpy.models.jobs.run import (
+    QUEUED,
+    ArchiveUsage,
+    EarlyDeletion,
+    RunNotice,
+    RunSegment,
+    StoredRun,
+)
+from nomadpy.models.jobs.run_files import ReportedResult, RunBlob, job_account
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.jobs.workers import Worker
@@ -248,6 +255,10 @@ def _use_of_run(row: StoredRun) -> tuple[str, Amounts]:
     return row.run.namespace, {"finished" if row.run.finished else "unfinished": row.size}
 
 
+def _use_of_notice(notice: RunNotice) -> tuple[str, Amounts]:
+    return notice.namespace, {"bytes": notice.size, job_account(notice.job_id): notice.size}
+
+
 def _use_of_alloc(alloc: Allocation) -> tuple[str, Amounts]:
     use = {} if server_terminal(alloc) else usage.allocated(alloc.allocated_resources)
     return alloc.namespace, {**use, usage.PRESENT: 1}
@@ -422,8 +433,37 @@ RUN_NOTICES: TableSpec[str, RunNotice] = TableSpec(
             place=attrgetter("namespace", "channel", "number", "run_id"), key=itemgetter(-1)
         )
     },
+    sums=SumSpec(kind=attrgetter("namespace", "job_id", "size"), amounts=_use_of_notice),
 )
 """By run ID."""
+RUN_SEGMENTS: TableSpec[int, RunSegment] = TableSpec(
+    "run_segments",
+    key_type=int,
+    row_type=RunSegment,
+    indexes={
+        "namespace": attrgetter("namespace"),
+        "job": attrgetter("namespace", "job_id"),
+        "has_deleted": lambda row: True if row.deleted else None,
+    },
+    orders={"expiry": OrderSpec(place=attrgetter("expiry_ns", "number"), key=itemgetter(-1))},
+)
+"""The archive of results, by a number that increases. See archived_runs.py."""
+RUN_LOCATOR: TableSpec[int, bytes] = TableSpec("run_locator", key_type=int, row_type=bytes)
+"""The index of the archive, by bucket. See run_locator.py."""
+RUN_ARCHIVE_USAGE: TableSpec[JobKey, ArchiveUsage] = TableSpec(
+    "run_archive_usage",
+    key_type=JobKey,
+    row_type=ArchiveUsage,
+    indexes={"namespace": attrgetter("namespace")},
+    sums=SumSpec(
+        kind=attrgetter("namespace", "size"),
+        amounts=lambda row: (row.namespace, {"bytes": row.size}),
+    ),
+)
+RUN_EARLY_DELETIONS: TableSpec[str, EarlyDeletion] = TableSpec(
+    "run_early_deletions", key_type=str, row_type=EarlyDeletion
+)
+"""By namespace."""
 WORKERS: TableSpec[str, Worker] = TableSpec(
     "workers", key_type=str, row_type=Worker, indexes={"job": attrgetter("namespace", "job_id")}
 )

@@ -172,6 +172,9 @@ Command = (
     | WarmRunStart
     | WorkersReport
     | WarmQueueAdvance
+    | RunsArchive
+    | RunSegmentCompact
+    | RunSegmentsDelete
 )
 
 

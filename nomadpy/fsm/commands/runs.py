@@ -90,3 +90,27 @@ class WarmQueueAdvance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
     job: tuple[str, str]
     resumed: dict[str, int] = {}
+
+
+class RunsArchive(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=146):
+    """Move results into the archive.
+
+    segments: the data of each new segment (state/archived_runs.py). oversized: the IDs of runs that stay uncompressed.
+    """
+
+    segments: list[bytes] = []
+    oversized: list[str] = []
+
+
+class RunSegmentCompact(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=147):
+    """Replace a segment's data with a version that lacks the deleted runs at the positions `erased`."""
+
+    number: int
+    erased: tuple[int, ...]
+    data: bytes
+
+
+class RunSegmentsDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=148):
+    """Delete segments of the archive, except for those that are too recent to be deleted early."""
+
+    numbers: list[int]

@@ -12,7 +12,7 @@ from nomadpy.models.jobs.run_files import RunFile
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import RUN_BLOBS, RUNS, WORKERS
-from nomadpy.state.tables import alerts, jobs, run_limits, run_notices, runs, warm_runs
+from nomadpy.state.tables import alerts, jobs, run_archive, run_limits, run_notices, runs, warm_runs
 
 
 def apply_run_start(tx: Transaction, c: commands.RunStart) -> object:
@@ -122,6 +122,19 @@ def apply_runs_cancel(tx: Transaction, c: commands.RunsCancel) -> object:
 def apply_runs_delete(tx: Transaction, c: commands.RunsDelete) -> None:
     run_limits.advance_clock(tx, c.clock_ns)
     run_limits.delete(tx, c.run_ids)
+    run_archive.delete_runs(tx, c.run_ids)
+
+
+def apply_runs_archive(tx: Transaction, c: commands.RunsArchive) -> None:
+    run_archive.add(tx, c.segments, c.oversized)
+
+
+def apply_run_segment_compact(tx: Transaction, c: commands.RunSegmentCompact) -> None:
+    run_archive.compact(tx, c.number, c.erased, c.data)
+
+
+def apply_run_segments_delete(tx: Transaction, c: commands.RunSegmentsDelete) -> None:
+    run_archive.delete_segments(tx, c.numbers)
 
 
 def apply_run_notices_sent(tx: Transaction, c: commands.RunNoticesSent) -> None:

@@ -51,6 +51,7 @@ KINDS = {
     "job-avoids-node": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",
     "periodic-run-missed": "namespace:read-job",
+    "results-deleted-early": "namespace:read-job",
     "ingress-certificate": "namespace:read-job",
     "ingress-errors": "namespace:read-job",
     "ingress-slow": "namespace:read-job",

@@ -28,6 +28,11 @@ RETENTION_TICK_NS = 600 * 10**9
 MAX_INSTANCES = 1000
 """The highest count that a caller can request, and how many instances without outputs a result lists."""
 
+HistoryKey = tuple[int, str]
+"""A run's CreateIndex and ID, by which a job's runs are listed."""
+DELETED_NAMESPACE = ""
+"""The namespace of the segments that a deleted namespace left behind, until the leader has deleted them."""
+
 
 class Workers(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A `workers` block: the job's task stays alive, and gets each run as an HTTP request. See models/jobs/workers.py.
@@ -169,6 +174,11 @@ class Run(Wire, frozen=True, kw_only=True):
         """Every file that the run refers to."""
         return (*self.inputs, *(file for instance in self.instances for file in instance.files))
 
+    @property
+    def needed_files(self) -> tuple[RunFile, ...]:
+        """The files that must be kept. A run that succeeded cannot be retried, so it needs no inputs."""
+        return self.files[len(self.inputs) :] if self.state == SUCCEEDED else self.files
+
 
 class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """The progress of an unfinished run that a worker executes.
@@ -219,10 +229,60 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
         return self.run.submit_time + self.request.start_within if self.request.start_within else 0
 
 
-class RunNotice(Wire, frozen=True, kw_only=True):
-    """A result that a channel has not accepted yet. number: gives the order of delivery."""
+class RunNotice(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A result that a channel has not accepted yet.
+
+    number: gives the order of delivery. job_id and size: those of the result, since QUEUE_FORMAT.
+    """
 
     run_id: str
     namespace: str
     channel: str
     number: int
+    job_id: str = ""
+    size: int = 0
+
+
+class RunSegment(Wire, frozen=True, kw_only=True, omit_defaults=True):
+    """A row of the archive (state/archived_runs.py): results of one job that expire together.
+
+    data: the compressed runs, which keep their positions. deleted: the positions of deleted runs that `data` still contains.
+    oversized: instead of `data`, one run at position 0 that is too large to send through the log.
+    first, last, states and digests: a summary of the other runs, so that most reads can skip `data`. size: the bytes that
+    count toward the namespace's limit. expiry_ns and protected_ns are readings of the retention clock: the segment is
+    deleted at the first, and cannot be deleted early before the second.
+    """
+
+    number: int
+    namespace: str
+    job_id: str
+    expiry_ns: int
+    protected_ns: int
+    data: bytes = b""
+    oversized: StoredRun | None = None
+    deleted: tuple[int, ...] = ()
+    first: HistoryKey = (0, "")
+    last: HistoryKey = (0, "")
+    states: tuple[str, ...] = ()
+    digests: tuple[str, ...] = ()
+    size: int = 0
+
+
+class ArchiveUsage(Wire, frozen=True, kw_only=True):
+    """The total size of a job's segments."""
+
+    namespace: str
+    job_id: str
+    size: int
+
+
+class EarlyDeletion(Wire, frozen=True, kw_only=True):
+    """The last time that a namespace's results were deleted before they expired.
+
+    finish_time: when the newest of those results was recorded.
+    """
+
+    namespace: str
+    job_id: str
+    time: int
+    finish_time: int

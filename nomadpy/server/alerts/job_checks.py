@@ -25,7 +25,7 @@ from nomadpy.server.kernel.problems import (
 )
 from nomadpy.state import schema
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.tables import run_notices
+from nomadpy.state.tables import run_limits, run_notices
 
 UNHEALTHY_S = 60
 _MEMORY_WAITS_S = {
@@ -186,6 +186,19 @@ def _missed_run(facts: Facts, job: Job) -> str:
     if due_ns is None or facts.now_ns <= due_ns + _LATE_NS:
         return ""
     return f"The run that was due at {timestamp(due_ns)} did not start{reason}"
+
+
+def early_deletions(facts: Facts) -> Results:
+    """Report for an hour that results were deleted before they expired."""
+    for deletion in values(facts.state.rows(schema.RUN_EARLY_DELETIONS)):
+        if abs(facts.now_ns - deletion.time) < HOUR:
+            namespace = deletion.namespace
+            yield Condition("results-deleted-early", f"namespace/{namespace}", namespace).problem(
+                "warning",
+                f"Results exceeded their limit of {run_limits.MAX_ARCHIVE_BYTES >> 20} MiB, so some were deleted early, most "
+                f'recently those of job "{deletion.job_id}" up to {timestamp(deletion.finish_time)}',
+                "Shorten the job's `retention`, return large results as output files, or give the job its own namespace.",
+            )
 
 
 def certificates(facts: Facts) -> Results:

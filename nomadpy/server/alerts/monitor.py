@@ -61,6 +61,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.failovers: schema.SERVICES,
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
+    job_checks.early_deletions: schema.RUN_EARLY_DELETIONS,
     job_checks.certificates: schema.WEB_CERTIFICATES,
     request_checks.ingress_errors: None,
     request_checks.slow_requests: None,

@@ -29,11 +29,13 @@ from nomadpy.state.persistence.format_9 import indexes_to_store
 from nomadpy.state.persistence.packed_rows import Packs, unpacked
 from nomadpy.state.persistence.row_decoder import Present, RowDecoder
 from nomadpy.state.persistence.row_encoder import JobPool, pieces, stored
-from nomadpy.state.schema import FIRST_INDEXES, TABLES
+from nomadpy.state.schema import FIRST_INDEXES, RUN_SEGMENTS, TABLES
 
 FORMAT = "nomadpy-state"
 VERSIONS = {"header": 1, "jobs": 1, "table": 1, "pack": 1, "extra": 1, "end": 1}
 MAX_FRAME = 1 << 30
+_SMALL_PIECES = {RUN_SEGMENTS.name: 8}
+"""The rows per piece of the tables whose rows are large."""
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError, KeyError)
 """The exceptions that decoding a corrupt stream can raise."""
 
@@ -121,7 +123,7 @@ def _row_sections(snapshot: Snapshot, packs: Packs, pool: JobPool) -> Iterator[t
             for pack in packs[name]:
                 yield "pack", _Pack(name, list(map(pool.position, pack.jobs)), pack.data)
         else:
-            for keys in pieces(_oldest_first(table)):
+            for keys in pieces(_oldest_first(table), _SMALL_PIECES.get(name)):
                 yield "table", (name, [stored(key, table.get(key), pool) for key in keys])
 
 

@@ -41,8 +41,8 @@ def stored(key: Any, row: Any, pool: JobPool) -> tuple[Any, ...]:
     return key, pool.position(row) if isinstance(row, Job) else row
 
 
-def pieces(items: Iterable[T]) -> Iterator[list[T]]:
-    """Yield lists of PIECE_ROWS items; the last may be shorter."""
+def pieces(items: Iterable[T], size: int | None = None) -> Iterator[list[T]]:
+    """Yield lists of `size` items, or PIECE_ROWS; the last may be shorter."""
     rest = iter(items)
-    while piece := list(itertools.islice(rest, PIECE_ROWS)):
+    while piece := list(itertools.islice(rest, size or PIECE_ROWS)):
         yield piece

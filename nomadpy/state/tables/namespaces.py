@@ -14,6 +14,7 @@ from nomadpy.state.reads import Reads
 from nomadpy.state.tables import (
     alerts,
     images,
+    run_archive,
     run_files,
     run_limits,
     service_faults,
@@ -61,6 +62,7 @@ def _delete_contents(tx: Transaction, name: str) -> None:
     images.delete_namespace(tx, name)
     run_files.delete_namespace(tx, name)
     run_limits.delete_namespace(tx, name)
+    run_archive.delete_namespace(tx, name)
     delete_grants(tx, name)
 
 

@@ -17,15 +17,31 @@ from nomadpy.models.jobs.run import (
     RunPolicy,
     StoredRun,
 )
+from nomadpy.models.jobs.run_files import job_account
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.state.engine.table import ordered
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ONLY, RUN_CLOCK, RUN_NOTICES, RUNS, JobKey, RunPhase
+from nomadpy.state.schema import (
+    ONLY,
+    RUN_ARCHIVE_USAGE,
+    RUN_CLOCK,
+    RUN_NOTICES,
+    RUNS,
+    JobKey,
+    RunPhase,
+)
 
+# These limits are per namespace, and estimate memory on each server.
 MAX_RESULT_BYTES = 64 << 20
+"""For results that are rows. The leader archives the excess. Before QUEUE_FORMAT, new results displace it."""
+MAX_UNSENT_BYTES = 64 << 20
+"""For results whose notices have not been sent, which are never archived."""
+MAX_ARCHIVE_BYTES = 256 << 20
+"""The leader deletes the excess early, unless it is recent."""
+ARCHIVE_SLACK_BYTES = 16 << 20
+"""How far the archive can exceed its limit before runs are rejected, which gives the leader time to make room."""
 MAX_QUEUE_BYTES = 256 << 20
-"""Both are per namespace, and estimate memory on each server."""
 RESERVE_BYTES = 32 << 20
 """Room beyond those limits for the jobs that have few runs, so that one job's flood cannot lock them out."""
 _RESERVE_BYTES_PER_JOB = 2 << 20
@@ -53,13 +69,50 @@ def check_room(reads: Reads, job: JobKey, policy: RunPolicy | None, size: int) -
     elif excess_bytes > 0 and not _fits_in_reserve(reads, job, size, excess_bytes):
         cause = f'the unfinished runs of namespace "{namespace}" have reached their limit of {MAX_QUEUE_BYTES >> 20} MiB'
     else:
+        _check_results(reads, job, policy)
         return
-    raise DefiniteError(
-        f"{cause}; try again later, or cancel some",
-        status=429,
-        subcode="queue-full",
-        retry_after_s=RETRY_AFTER_S,
-    )
+    raise _try_later(f"{cause}; try again later, or cancel some", "queue-full")
+
+
+def _check_results(reads: Reads, job: JobKey, policy: RunPolicy | None) -> None:
+    """Both sums are 0 before QUEUE_FORMAT."""
+    namespace, job_id = job
+    if policy is not None and policy.notify:
+        unsent = reads.rows(RUN_NOTICES).total(namespace)
+        excess_bytes = unsent.get("bytes", 0) - MAX_UNSENT_BYTES
+        if _is_over_share(unsent.get(job_account(job_id), 0), excess_bytes):
+            raise _try_later(
+                f'the results with unsent notices in namespace "{namespace}" have reached their limit of '
+                f'{MAX_UNSENT_BYTES >> 20} MiB; check that channel "{policy.notify}" works, and try again later',
+                "notices-full",
+            )
+    excess_bytes = archive_excess_bytes(reads, namespace) - ARCHIVE_SLACK_BYTES
+    if excess_bytes > 0 and _is_over_share(archived_bytes(reads, job), excess_bytes):
+        raise _try_later(
+            f'the results of namespace "{namespace}" have reached their limit of {MAX_ARCHIVE_BYTES >> 20} MiB, and are too '
+            "recent to be deleted early; try again later, or delete some with `nomadpy runs delete`",
+            "results-full",
+        )
+
+
+def _is_over_share(job_bytes: int, excess_bytes: int) -> bool:
+    """Past a limit, a job can continue while it uses less than what is left of the reserve."""
+    return excess_bytes > 0 and job_bytes >= RESERVE_BYTES - excess_bytes
+
+
+def _try_later(message: str, subcode: str) -> DefiniteError:
+    return DefiniteError(message, status=429, subcode=subcode, retry_after_s=RETRY_AFTER_S)
+
+
+def archive_excess_bytes(reads: Reads, namespace: str) -> int:
+    """Return how far a namespace's archive is above its limit, which is negative if it has room."""
+    return reads.rows(RUN_ARCHIVE_USAGE).total(namespace).get("bytes", 0) - MAX_ARCHIVE_BYTES
+
+
+def archived_bytes(reads: Reads, job: JobKey) -> int:
+    """Return the size of a job's archived results."""
+    usage = reads.rows(RUN_ARCHIVE_USAGE).get(job)
+    return usage.size if usage else 0
 
 
 def _fits_in_reserve(reads: Reads, job: JobKey, size: int, excess_bytes: int) -> bool:
@@ -78,6 +131,8 @@ def size_of(row: StoredRun) -> int:
     texts += [key + value for key, value in run.meta.items()]
     texts += [instance.reason for instance in run.instances]
     texts += [task.stdout + task.stderr_tail for task in tasks]
+    # Results have no warnings before log format 15, so their sizes stay as they are.
+    texts += [warning for instance in run.instances for warning in instance.warnings]
     texts += [file.name for file in run.files]
     # Python uses up to four bytes for every character of a string that is not ASCII.
     size = sum(_OBJECT_BYTES + len(text) * (1 if text.isascii() else 4) for text in texts)
@@ -88,7 +143,7 @@ def size_of(row: StoredRun) -> int:
 
 
 def displaced_by(reads: Reads, results: Sequence[StoredRun]) -> list[str]:
-    """Return the IDs of the results to delete so that these new ones fit."""
+    """Return the IDs of the results to delete so that these new ones fit, before QUEUE_FORMAT."""
     used: dict[str, int] = {}
     displaced: dict[str, None] = {}
     for result in results:

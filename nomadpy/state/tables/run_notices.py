@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from nomadpy.models.cluster.alerts import RUNS_CHANNEL, ScopedName, StoredChannel
-from nomadpy.models.jobs.run import Run, RunNotice
+from nomadpy.models.jobs.run import QUEUE_FORMAT, Run, RunNotice
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.table import ordered
 from nomadpy.state.engine.transaction import Transaction
@@ -15,9 +15,11 @@ from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALERT_CHANNELS, RUN_NOTICES
 
 
-def enqueue(tx: Transaction, run: Run, channel: str) -> None:
-    """Queue a notice, even if the channel does not exist yet. It lasts as long as the run's record."""
+def enqueue(tx: Transaction, run: Run, channel: str, size: int = 0) -> None:
+    """Queue a notice, even if the channel does not exist yet. It lasts as long as the run's record. size: the result's."""
     notice = RunNotice(run_id=run.id, namespace=run.namespace, channel=channel, number=tx.index)
+    if tx.log_format() >= QUEUE_FORMAT:
+        notice = replace(notice, job_id=run.job_id, size=size)
     tx.put(RUN_NOTICES, run.id, notice)
 
 

@@ -20,6 +20,7 @@ from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
     CANCELED,
+    QUEUE_FORMAT,
     QUEUED,
     RUNNING,
     RUNS_FORMAT,
@@ -31,6 +32,7 @@ from nomadpy.models.jobs.run import (
     StoredRun,
 )
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.state import archived_runs, run_locator
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
@@ -50,8 +52,10 @@ def follow(tx: Transaction, touched: list[JobKey]) -> None:
             rows.append(row)
     if not rows:
         return
-    # Read everything before writing, because ordered reads of a modified table are slower.
-    run_limits.delete(tx, run_limits.displaced_by(tx, [row for row in rows if row.run.finished]))
+    results = [row for row in rows if row.run.finished]
+    if results and tx.log_format() < QUEUE_FORMAT:
+        # Read everything before writing, because ordered reads of a modified table are slower.
+        run_limits.delete(tx, run_limits.displaced_by(tx, results))
     for row in rows:
         tx.put(RUNS, row.run.id, row)
 
@@ -196,9 +200,10 @@ def concluded(tx: Transaction, row: StoredRun, result: Run, policy: RunPolicy | 
     row = replace(row, run=run, expiry_ns=run_limits.expiry_under(tx, policy))
     if run.state == SUCCEEDED:
         row = replace(row, request=None)
+    row = replace(row, size=run_limits.size_of(row))
     if policy is not None and policy.notify:
-        run_notices.enqueue(tx, run, policy.notify)
-    return replace(row, size=run_limits.size_of(row))
+        run_notices.enqueue(tx, run, policy.notify, row.size)
+    return row
 
 
 def with_key(reads: Reads, job: JobKey, key: str, fingerprint: str | None) -> StoredRun | None:
@@ -206,15 +211,18 @@ def with_key(reads: Reads, job: JobKey, key: str, fingerprint: str | None) -> St
 
     fingerprint: the request's digest, or None if it is not known yet.
     """
+    if not key:
+        return None
     rows = select(reads.rows(RUNS), "idempotency_key", (*job, key))
-    if rows and fingerprint not in (None, rows[0].fingerprint):
+    row = rows[0] if rows else archived_runs.find(reads, run_locator.key_name(*job, key))
+    if row is not None and fingerprint not in (None, row.fingerprint):
         raise InvalidRequestError(
-            f"this Idempotency-Key started run {rows[0].run.id} with a different request; "
+            f"this Idempotency-Key started run {row.run.id} with a different request; "
             "use a new key for new work",
             status=422,
             subcode="key-reused",
         )
-    return rows[0] if rows else None
+    return row
 
 
 def job_with_token(reads: Reads, job: JobKey, token: str) -> Job | None:
@@ -228,19 +236,21 @@ def job_with_token(reads: Reads, job: JobKey, token: str) -> Job | None:
 def dispatched_with(reads: Reads, job: JobKey, token: str) -> StoredRun | None:
     """Return the run of the child job that has an idempotency token."""
     child = job_with_token(reads, job, token)
-    rows = select(reads.rows(RUNS), "run_job", (child.namespace, child.id)) if child else []
-    return max(rows, key=lambda row: row.run.create_index, default=None)
+    return reads.newest_run(child.namespace, child.id) if child else None
 
 
 def retryable(reads: Reads, run_id: str) -> StoredRun:
     """Return a run that can be retried. Raises NotFoundError or ConflictError."""
-    row = reads.rows(RUNS).get(run_id)
+    row = reads.run(run_id)
     if row is None:
         raise NotFoundError("run not found")
     if not row.run.finished:
         raise ConflictError(f"run {run_id} is still {row.run.state}; wait for it, or cancel it")
     if row.run.state == SUCCEEDED:
         raise ConflictError(f"run {run_id} succeeded, so it has nothing to retry; start a new run")
-    if later := reads.rows(RUNS).members("retry_of", run_id):
-        raise ConflictError(f"run {run_id} was already retried; its next attempt is run {later[0]}")
+    rows = select(reads.rows(RUNS), "retry_of", run_id)
+    if later := rows[0] if rows else archived_runs.find(reads, run_locator.retry_name(run_id)):
+        raise ConflictError(
+            f"run {run_id} was already retried; its next attempt is run {later.run.id}"
+        )
     return row

@@ -52,8 +52,9 @@ from nomadpy.server.kernel.settings import SnapshotSettings
 from nomadpy.server.storage import growth
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import IMAGES
+from nomadpy.state.tables import run_limits
 from tests.support import waiting
-from tests.support.server import release_site, release_world
+from tests.support.server import release_site, release_world, run_world
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey
 from tests.support.server.backup_policy import SimulatedBucket, enable
 from tests.support.server.routed_jobs import routed_job
@@ -420,6 +421,18 @@ async def failing_route(start, _):
     yield world
 
 
+async def full_archive(start, test):
+    test.monkeypatch.setattr(run_limits, "MAX_RESULT_BYTES", 0)
+    test.monkeypatch.setattr(run_limits, "MAX_ARCHIVE_BYTES", 0)
+    world = await start(running())
+    await world.register(run_world.work())
+    await run_world.canceled(world)
+    await asyncio.sleep(5)
+    await run_world.pass_retention_time(world, 7200)
+    yield world
+    advance_clocks(world, 3600)
+
+
 async def failing_channel(start, test):
     world = await start(running())
     outbox = Outbox(world, test.receiver)
@@ -439,6 +452,7 @@ CASES = [
     (slow_release, "release-slow", "warning stack/app", "Since release 2"),
     (failed_run, "job-unhealthy", "warning job/web", "last run"),
     (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),
+    (full_archive, "results-deleted-early", "warning namespace/default", 'job "work"'),
     (lost_node, "node-lost", "critical host/n0", "is down"),
     (lost_server, "server-lost", "critical host/", "not responding"),
     (lost_server, "no-failure-tolerance", "warning servers", "2 of 3"),

@@ -52,7 +52,9 @@ from nomadpy.fsm.commands import (
     Replicate,
     RootKeyUpsert,
     RunBlobsStore,
+    RunsArchive,
     RunsDelete,
+    RunSegmentsDelete,
     SchedulerConfigSet,
     ServiceFaultSet,
     ServiceReport,
@@ -98,11 +100,12 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.runtime.errors import CorruptionError
+from nomadpy.state import archived_runs
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import checksum
-from nomadpy.state.schema import TABLES
+from nomadpy.state.schema import RUN_SEGMENTS, TABLES
 from tests.support.fsm.command_samples import ALERT_COMMANDS, COMMANDS
 from tests.support.fsm.fsm_samples import Machine, alloc, deployment, evaluation, job, node, plan
 
@@ -186,6 +189,7 @@ def full() -> Snapshot:
     _add_run(m)
     release = next(command for command in COMMANDS if isinstance(command, ReleaseWrite))
     m.run(ReleaseWrite(row=release.row))
+    _add_archive(m)
     return m.state
 
 
@@ -194,6 +198,16 @@ def _add_run(m: Machine) -> None:
     m.run(JobRegister(job=job("once", type="batch", run_policy=RunPolicy(notify="app"))))
     m.run(JobDeregister(namespace="default", job_id="once", purge=True))
     m.run(RunsDelete(clock_ns=1))
+
+
+def _add_archive(m: Machine) -> None:
+    m.run(LogFormatSet(version=15))
+    for job_id in ("archived", "deleted-early"):
+        m.run(JobRegister(job=job(job_id, type="batch")))
+        m.run(JobDeregister(namespace="default", job_id=job_id, purge=True))
+        row = m.state.newest_run("default", job_id)
+        m.run(RunsArchive(segments=[archived_runs.compress([archived_runs.encode(row)])]))
+    m.run(RunSegmentsDelete(numbers=[max(m.state.rows(RUN_SEGMENTS).keys())]))
 
 
 def claimed(m: Machine) -> None:

@@ -814,6 +814,9 @@ COMMANDS: list[c.Command] = [
         ],
     ),
     c.WarmQueueAdvance(job=("default", "web"), resumed={"r2": 1}),
+    c.RunsArchive(segments=[b"compressed runs"], oversized=["r2"]),
+    c.RunSegmentCompact(number=512, erased=(0, 7), data=b"compressed runs"),
+    c.RunSegmentsDelete(numbers=[512, 513]),
 ]
 
 

@@ -1,13 +1,17 @@
 """Start runs on simulated servers, and end them as a client would."""
 
+import asyncio
+
+from nomadpy.fsm.commands import RunsDelete
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState, alloc_index
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.calls import UpdateAllocsRequest
+from nomadpy.models.calls import UpdateAllocsRequest, Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.rpc.methods import nodes, runs
-from tests.support.server.server_world import body, job
+from nomadpy.state.tables import run_limits
+from tests.support.server.server_world import SECOND, body, job
 
 TIMED_OUT = "allocation exceeded max_run_duration"
 
@@ -32,6 +36,19 @@ async def submit(world, job_id="work", key="", token="", namespace="default", **
 
 async def retry(world, run, key=""):
     return body(await world.call(runs.RETRY, RunRetry(id=run["ID"], idempotency_key=key)))
+
+
+async def canceled(world, **fields):
+    """Return the result of a run that is canceled while it is queued."""
+    run = await submit(world, **fields)
+    return body(await world.call(runs.CANCEL, Write(id=run["ID"])))
+
+
+async def pass_retention_time(world, seconds):
+    """Advance only the retention clock, and let the leader act on it."""
+    clock_ns = run_limits.clock_ns(world.state) + seconds * SECOND
+    await world.leader.server.core.propose(RunsDelete(clock_ns=clock_ns))
+    await asyncio.sleep(5)
 
 
 def live(node, job_id=None):

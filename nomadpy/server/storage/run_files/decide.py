@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Container, Iterable, Iterator, Sequence
 
 from nomadpy.models.allocations.terminal_status import client_terminal
-from nomadpy.models.jobs.run import SUCCEEDED, Run
+from nomadpy.models.jobs.run import Run
 from nomadpy.models.jobs.run_files import RunBlob
 from nomadpy.models.nodes.node import (
     NOT_RESPONDING,
@@ -17,7 +17,7 @@ from nomadpy.server.storage.blob_store import has_full_disk, storage_nodes
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOC_RESULTS, RUN_BLOBS, RUNS
+from nomadpy.state.schema import ALLOC_RESULTS, RUN_BLOBS, RUN_SEGMENTS, RUNS
 
 Placement = tuple[str, tuple[str, ...]]
 """A namespace, and the nodes that have some of its blobs."""
@@ -78,16 +78,15 @@ def retained_by(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
 
 
 def unused(snapshot: Snapshot) -> set[tuple[str, str]]:
-    """Return the keys of the blobs that no run needs. A run that succeeded cannot be retried, so it needs no inputs."""
+    """Return the keys of the blobs that no run needs."""
     keys = {key for key, _ in snapshot.tables[RUN_BLOBS.name].items()}
     for row in values(snapshot.rows(RUNS)):
         run = row.run
-        files = [file for instance in run.instances for file in instance.files]
-        if run.state != SUCCEEDED:
-            files += run.inputs
-        keys.difference_update((run.namespace, file.digest) for file in files)
+        keys.difference_update((run.namespace, file.digest) for file in run.needed_files)
         if not run.finished:
             keys.difference_update(_on_allocations(snapshot, run))
+    for segment in values(snapshot.rows(RUN_SEGMENTS)):
+        keys.difference_update((segment.namespace, digest) for digest in segment.digests)
     return keys
 
 

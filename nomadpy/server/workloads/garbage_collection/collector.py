@@ -47,7 +47,7 @@ from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import ALLOCS, EVALS, JobKey
+from nomadpy.state.schema import ALLOCS, EVALS, RUNS, JobKey
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.host_volumes import holds_data
 
@@ -228,7 +228,7 @@ def _node_gc_s(snapshot: Snapshot, node: Node, settings: ServerSettings) -> floa
 
 
 def without_results(snapshot: Snapshot, keys: Iterable[JobKey]) -> list[JobKey]:
-    """Return the dispatched jobs among `keys` that have ended, and that neither a result nor another job refers to."""
+    """Return the dispatched jobs among `keys` that have ended, and that neither an unarchived result nor another job refers to."""
     needed = _needed(snapshot)
     return [
         key
@@ -237,8 +237,13 @@ def without_results(snapshot: Snapshot, keys: Iterable[JobKey]) -> list[JobKey]:
         and (job := snapshot.job(*key)) is not None
         and job.dispatched
         and job.status == "dead"
-        and snapshot.run_of(job) is None
+        and not _has_unarchived_run(snapshot, job)
     ]
+
+
+def _has_unarchived_run(snapshot: Snapshot, job: Job) -> bool:
+    row = snapshot.run_of(job)
+    return row is not None and snapshot.rows(RUNS).get(row.run.id) is not None
 
 
 def _explains_history(snapshot: Snapshot, deployment: Deployment) -> bool:
@@ -346,7 +351,7 @@ class Garbage(Duty):
             self._purge(namespace, job_id)
 
     def changed(self, changes: ChangeSet) -> None:
-        """Start purging every deleted job, and the job of every deleted result."""
+        """Start purging every deleted job, and the job of every deleted or archived result."""
         for change in changes.changes:
             if change.after is not None:
                 continue

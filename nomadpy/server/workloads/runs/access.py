@@ -16,7 +16,6 @@ from nomadpy.rpc.denials import denies_runs, denies_some_runs, launcher_of, reje
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import RUNS
 
 START = runs.SUBMIT.needs
 CANCEL = runs.CANCEL.needs
@@ -65,7 +64,7 @@ def find_run(
 
     Raises NotFoundError or PermissionDeniedError. Neither reveals whether a run that the caller cannot read exists.
     """
-    row = snapshot.rows(RUNS).get(run_id) or snapshot.newest_run(namespace, run_id)
+    row = snapshot.run(run_id) or snapshot.newest_run(namespace, run_id)
     if row is not None:
         job = (row.run.namespace, row.run.job_id)
         if has_access(snapshot, rights, *job, needs):

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from nomadpy.fsm.formats import require_format
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer
-from nomadpy.models.jobs.run import RUNS_FORMAT, STATES, Run, StoredRun
+from nomadpy.models.jobs.run import RUNS_FORMAT, STATES, StoredRun
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
@@ -18,15 +17,16 @@ from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.workloads.runs.access import READ, find_run, require_access
+from nomadpy.server.workloads.runs.history import Listing, list_runs
 from nomadpy.server.workloads.runs.views import summary_of, view_of
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.table import ordered
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.schema import RUNS, JobKey
+from nomadpy.state.schema import RUN_SEGMENTS, RUNS, JobKey
 from nomadpy.state.tables.runs import dispatched_with, with_key
 
 DEFAULT_PAGE = 100
 MAX_PAGE = 1000
+_TABLES = (RUNS, RUN_SEGMENTS)
 _PAGE_TOKEN = re.compile(r"([0-9]{1,20})\.([0-9a-f-]{36})")
 
 
@@ -55,7 +55,10 @@ class RunReads:
             return row
 
         def watched(snapshot: Snapshot) -> list[Key]:
-            return [("table", RUNS.name, find(snapshot).run.id)]
+            run = find(snapshot).run
+            if snapshot.rows(RUNS).get(run.id) is None:
+                return [("by", RUN_SEGMENTS.name, "job", (run.namespace, run.job_id))]
+            return [("table", RUNS.name, run.id)]
 
         def read(snapshot: Snapshot) -> Found:
             run = view_of(snapshot, find(snapshot), rights)
@@ -75,35 +78,38 @@ class RunReads:
         state = request.flags.get("state", "")
         if state not in ("", *STATES):
             raise InvalidRequestError(f"state must be one of {', '.join(STATES)}")
-        start = (*job, *_parse_token(options.next_token)) if options.next_token else None
+        start = _parse_token(options.next_token) if options.next_token else None
         found = await self._queries.find(
             options,
-            [("by", RUNS.name, "job", job)],
-            lambda snapshot: Found(index=snapshot.table_index(RUNS.name), value=snapshot),
+            [("by", table.name, "job", job) for table in _TABLES],
+            lambda snapshot: Found(
+                index=snapshot.table_index(RUNS.name, RUN_SEGMENTS.name), value=snapshot
+            ),
         )
         snapshot: Snapshot = found.value
-        if snapshot.job(*job) is None and not snapshot.rows(RUNS).count("job", job):
+        has_runs = any(snapshot.tables[table.name].count("job", job) for table in _TABLES)
+        if snapshot.job(*job) is None and not has_runs:
             raise NotFoundError(
                 f'job "{request.id[:200]}" not found in namespace "{options.namespace[:128]}"; '
                 "a Compose service's job is named STACK-SERVICE"
             )
-        if key := request.flags.get("key"):
-            rows: Iterable[StoredRun] = filter(None, [_with_key(snapshot, job, key)])
-        else:
-            history = ordered(snapshot.rows(RUNS), RUNS, "history")
-            rows = history.between(job, (*job, float("inf"))).rows(
-                start, falling=not options.reverse
-            )
         per_page = min(options.per_page or DEFAULT_PAGE, MAX_PAGE)
-        page: list[Run] = []
+        if key := request.flags.get("key"):
+            row = _with_key(snapshot, job, key)
+            rows = [row] if row is not None and state in ("", row.run.state) else []
+        else:
+            listing = Listing(
+                job=job,
+                limit=per_page + 1,
+                state=state,
+                start=start,
+                newest_first=not options.reverse,
+            )
+            rows = await list_runs(snapshot, listing)
+        page = [summary_of(snapshot, row) async for row in in_steps(rows[:per_page])]
         next_token = ""
-        async for row in in_steps(rows):
-            if state not in ("", row.run.state):
-                continue
-            if len(page) == per_page:
-                next_token = f"{row.run.create_index}.{row.run.id}"
-                break
-            page.append(summary_of(snapshot, row))
+        if len(rows) > per_page:
+            next_token = f"{rows[-1].run.create_index}.{rows[-1].run.id}"
         answer = self._queries.reply(options, Found(index=found.index, value=page))
         return replace(answer, next_token=next_token)
 

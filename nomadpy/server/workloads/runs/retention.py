@@ -1,4 +1,4 @@
-"""Advance the retention clock and delete expired results. See state/tables/run_limits.py."""
+"""Advance the retention clock and delete expired results. See state/tables/run_limits.py, and archiver.py for archived ones."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.state.schema import RUNS
+from nomadpy.state.schema import RUN_SEGMENTS, RUNS
 from nomadpy.state.tables import run_limits
 
 log = logs.get(__name__)
@@ -33,7 +33,8 @@ class RunRetention(Duty):
         """Tick until canceled. A tick that is lost only keeps results longer."""
         while True:
             await asyncio.sleep(RETENTION_TICK_NS / SECOND)
-            if not len(self._core.snapshot().rows(RUNS)):
+            snapshot = self._core.snapshot()
+            if not len(snapshot.rows(RUNS)) and not len(snapshot.rows(RUN_SEGMENTS)):
                 continue
             try:
                 await self._tick()

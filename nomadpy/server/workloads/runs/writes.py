@@ -214,7 +214,7 @@ class RunWrites:
 
     def _answer(self, context: CallContext, run_id: str) -> Answer:
         snapshot = self._core.snapshot()
-        row = snapshot.rows(RUNS).get(run_id)
+        row = snapshot.run(run_id)
         if row is None:
             raise NotFoundError(f"run {run_id} has finished, and its result has been deleted")
         return written(view_of(snapshot, row, context.principal.rights), row.run.modify_index)

@@ -15,8 +15,9 @@ from nomadpy.rpc.methods import run_files, runs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.server.storage.blob_store import VERIFY_S
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import RUN_BLOBS
+from nomadpy.state.schema import RUN_BLOBS, RUNS
 from nomadpy.state.tables import run_files as run_file_tables
+from nomadpy.state.tables import run_limits
 from tests.server.storage.images.test_images import FakeImage, blob_of, cluster_of
 from tests.support.server.run_world import exit_with, work
 from tests.support.server.server_world import body
@@ -237,3 +238,17 @@ async def test_the_result_from_an_older_client_says_that_stdout_is_missing(tmp_p
         await exit_with(node, alloc)
         run = await cluster.world.get(runs.GET, run_id)
         assert "stores no results" in run["Instances"][0]["Tasks"][0]["StdoutProblem"]
+
+
+async def test_the_files_of_an_archived_result_stay_until_it_is_deleted(tmp_path, monkeypatch):
+    monkeypatch.setattr(run_limits, "MAX_RESULT_BYTES", 0)
+    async with cluster_of(tmp_path) as cluster:
+        run_id, alloc = await start(cluster, b"input")
+        await finish(cluster, alloc, DATA)
+        await asyncio.sleep(COLLECTED_S)
+        assert not len(cluster.world.state.rows(RUNS))
+        assert await download(cluster, run_id) == DATA
+        assert not holders(cluster, b"input")
+        await cluster.call(runs.DELETE, Write(id=run_id))
+        await asyncio.sleep(COLLECTED_S)
+        assert not holders(cluster, DATA)

@@ -190,10 +190,10 @@ async def test_retention_ignores_a_wrong_clock(days):
             await world.get(runs.GET, result["ID"])
 
 
-async def test_a_flood_displaces_only_its_own_oldest_results(monkeypatch):
+async def test_a_flood_displaces_only_its_own_oldest_results_in_format_14(monkeypatch):
     monkeypatch.setattr(run_limits, "MAX_RESULT_BYTES", 40_000)
     monkeypatch.setattr(run_limits, "_BUSY_JOB_RESULTS", 3)
-    async with running() as world:
+    async with running(log_formats=(1, 14)) as world:
         node = await world.node()
         await world.register(work())
         await world.register(work("quiet"))
@@ -207,7 +207,7 @@ async def test_a_flood_displaces_only_its_own_oldest_results(monkeypatch):
 
 async def test_a_flood_of_canceled_runs_leaves_only_the_jobs_that_have_results(monkeypatch):
     monkeypatch.setattr(run_limits, "MAX_RESULT_BYTES", 40_000)
-    async with running() as world:
+    async with running(log_formats=(1, 14)) as world:
         await world.register(work())
         dispatched = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="work")))
         await world.call(jobs.DEREGISTER, JobDeregister(job_id=dispatched["DispatchedJobID"]))
