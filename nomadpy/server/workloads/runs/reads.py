@@ -61,12 +61,13 @@ class RunReads:
             return [("table", RUNS.name, run.id)]
 
         def read(snapshot: Snapshot) -> Found:
-            run = view_of(snapshot, find(snapshot), rights)
-            keeps_waiting = until_finished and not run.finished
-            return Found(index=0 if keeps_waiting else run.modify_index, value=run)
+            row = find(snapshot)
+            keeps_waiting = until_finished and not row.run.finished
+            return Found(index=0 if keeps_waiting else row.run.modify_index, value=(snapshot, row))
 
         blocking = replace(options, min_index=1) if until_finished else options
-        run = (await self._queries.find(blocking, watched, read)).value
+        snapshot, row = (await self._queries.find(blocking, watched, read)).value
+        run = view_of(snapshot, row, rights)
         return self._queries.reply(options, Found(index=run.modify_index, value=run))
 
     async def list(self, context: CallContext, request: Read) -> Answer:
