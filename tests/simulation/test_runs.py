@@ -46,4 +46,4 @@ def test_control_work_that_goes_on_after_its_result_is_caught(monkeypatch):
         worker._finish(execution, execution.outcome(ending))
 
     monkeypatch.setattr(Worker, "_end_early", abandon)
-    assert "at once" in run_seed(1, runs=True, real_agents=True, trouble_s=10.0).violation
+    assert "goes on" in run_seed(1, runs=True, real_agents=True, trouble_s=10.0).violation

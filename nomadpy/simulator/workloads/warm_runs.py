@@ -1,7 +1,7 @@
 """The workload of runs.py, for a job with warm workers on real agents.
 
-Each host keeps a ledger of what its tasks really executed. A success must be the response to an execution in that ledger, and
-no task may work on more runs than its concurrency, which it would if a stopped or forgotten run went on.
+Each host keeps a ledger of what its tasks really executed. A success must be the response to an execution in that ledger, a
+timeout must have ended the work, and no task may work on more runs than its concurrency.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from nomadpy.simulator.real_agents.scripted_workers import Execution
 from nomadpy.simulator.workloads.runs import RunWorkload
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import RUNS
 
 JOB_ID = "warm"
 CONCURRENCY = 2
@@ -81,10 +82,13 @@ class WarmRunWorkload(RunWorkload):
                 raise ViolationError(f"no worker produced the result of run {run.id}")
 
     def _problem(self, snapshot: Snapshot, change: Change) -> str:
-        active = Counter(
-            execution.process.config.id for execution in self._executions() if execution.is_active
-        )
-        for task_id, count in active.items():
+        active = [execution for execution in self._executions() if execution.is_active]
+        if change.table == RUNS.name and change.after and change.after.run.state == TIMED_OUT:
+            run = change.after.run
+            for execution in active:
+                if execution.run_id == run.id and execution.process.config.alloc_id == run.alloc_id:
+                    return f"run {run.id} has timed out, and its work goes on"
+        for task_id, count in Counter(execution.process.config.id for execution in active).items():
             if count > CONCURRENCY:
                 return f"{task_id} works on {count} runs at once"
         return super()._problem(snapshot, change)
