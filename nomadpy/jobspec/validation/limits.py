@@ -30,23 +30,21 @@ _Block = Mapping[str, Any]
 
 def size_errors(job: _Block) -> list[str]:
     """Return the limits that a job in wire case exceeds. Values of the wrong type are ignored."""
-    groups = _blocks(job, "TaskGroups")
+    groups = _blocks([job], "TaskGroups")
     if len(groups) > MAX_GROUPS:
         return [f"job has {len(groups)} task groups, more than the limit of {MAX_GROUPS}"]
-    tasks = [task for group in groups for task in _blocks(group, "Tasks")]
+    tasks = _blocks(groups, "Tasks")
     if len(tasks) > MAX_TASKS:
         return [f"job has {len(tasks)} tasks, more than the limit of {MAX_TASKS}"]
     blocks = [job, *groups, *tasks]
-    rules = sum(len(_blocks(block, kind)) for block in blocks for kind in _RULES)
+    rules = len(_blocks(blocks, *_RULES))
     if rules > MAX_RULES:
         return [
             f"job has {rules} constraints, affinities and spreads, more than the limit of {MAX_RULES}"
         ]
     for group in groups:
-        services = [
-            s for block in (group, *_blocks(group, "Tasks")) for s in _blocks(block, "Services")
-        ]
-        number = len(services) + sum(len(_blocks(service, "Checks")) for service in services)
+        services = _blocks([group, *_blocks([group], "Tasks")], "Services")
+        number = len(services) + len(_blocks(services, "Checks"))
         if number > MAX_SERVICES:
             return [
                 f"a group has {number} services and checks, more than the limit of {MAX_SERVICES}"
@@ -58,25 +56,29 @@ def size_errors(job: _Block) -> list[str]:
 
 def is_large(job: _Block) -> bool:
     """Whether a job in wire case is slow to validate."""
-    groups = _blocks(job, "TaskGroups")[:LARGE_FROM]
-    blocks = [*groups, *(task for group in groups for task in _blocks(group, "Tasks"))]
-    return sum(1 + len(_blocks(block, "Services")) for block in blocks) >= LARGE_FROM
+    groups = _blocks([job], "TaskGroups")[:LARGE_FROM]
+    blocks = groups + _blocks(groups, "Tasks")
+    return len(blocks) + len(_blocks(blocks, "Services")) >= LARGE_FROM
 
 
-def _blocks(holder: _Block, name: str) -> list[_Block]:
-    blocks = holder.get(name)
-    return [item for item in blocks if isinstance(item, dict)] if blocks else []
+def _blocks(holders: Iterable[_Block], *names: str) -> list[_Block]:
+    """Return the blocks that all of `holders` have in these list fields."""
+    return [
+        item
+        for holder in holders
+        for name in names
+        for item in holder.get(name) or ()
+        if isinstance(item, dict)
+    ]
 
 
-def _patterns(blocks: Iterable[_Block]) -> Iterator[str]:
+def _patterns(blocks: list[_Block]) -> Iterator[str]:
     """Yield the regular expressions in constraints and affinities, including those on devices."""
-    for block in blocks:
-        resources = block.get("Resources")
-        devices = _blocks(resources, "Devices") if isinstance(resources, Mapping) else []
-        for holder in (block, *devices):
-            for rule in (*_blocks(holder, "Constraints"), *_blocks(holder, "Affinities")):
-                if rule.get("Operand") == "regexp" and isinstance(rule.get("RTarget"), str):
-                    yield rule["RTarget"]
+    resources = [block["Resources"] for block in blocks if isinstance(block.get("Resources"), dict)]
+    devices = _blocks(resources, "Devices")
+    for rule in _blocks(blocks + devices, "Constraints", "Affinities"):
+        if rule.get("Operand") == "regexp" and isinstance(rule.get("RTarget"), str):
+            yield rule["RTarget"]
 
 
 def _long_meta(blocks: Iterable[_Block]) -> Iterator[str]:
