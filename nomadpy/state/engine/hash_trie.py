@@ -84,6 +84,18 @@ class Map(_Lookups[K, V]):
         """Start a batch of changes that leaves this map untouched."""
         return MapMutation(self._root, self._size)
 
+    def set(self, key: K, value: V) -> Map[K, V]:
+        """Return a new map with one entry added or replaced."""
+        mutation = self.mutate()
+        mutation[key] = value
+        return mutation.finish()
+
+    def delete(self, key: K) -> Map[K, V]:
+        """Return a new map without `key`. Raises KeyError if it is missing."""
+        mutation = self.mutate()
+        del mutation[key]
+        return mutation.finish()
+
     def update(self, items: Mapping[K, V]) -> Map[K, V]:
         """Return a new map with `items` added."""
         root, added = _merged(self._root, items, 0)

@@ -338,7 +338,7 @@ class TableWriter(Generic[K, V]):
         self._amounts: dict[Hashable, tuple[V | None, Hashable, Amounts]] = {}
         # The sets that this transaction changed, by index and index key.
         self._members: dict[str, dict[Any, _Members]] = defaultdict(dict)
-        # The sets being mutated. A plan adds thousands of keys to one set, which is cheaper in place.
+        # Those that it changed again. A plan adds thousands of keys to one set, which is cheaper in place.
         self._open: dict[str, dict[Any, MapMutation[Any, None]]] = defaultdict(dict)
         self._key_changes: dict[K, bool] = {}
         # The same for the sort keys of secondary orders.
@@ -499,7 +499,7 @@ class TableWriter(Generic[K, V]):
                 if index_key is None:
                     continue
                 if end - start == 1:
-                    self._opened(name, index_key)[keys[start]] = None
+                    self._change(name, index_key, keys[start], present=True)
                     continue
                 before = self._set(name, index_key)
                 addition = (id(before), start, end)
@@ -542,11 +542,15 @@ class TableWriter(Generic[K, V]):
         return self._indexes[index].get(index_key, _NO_MEMBERS)
 
     def _change(self, index: str, index_key: IndexKey, key: K, *, present: bool) -> None:
-        members = self._opened(index, index_key)
-        if present:
-            members[key] = None
+        changed = self._members[index]
+        if index_key not in changed:
+            # Most transactions change a set only once, which is cheaper without opening it.
+            members = self._indexes[index].get(index_key, _NO_MEMBERS)
+            changed[index_key] = members.set(key, None) if present else members.delete(key)
+        elif present:
+            self._opened(index, index_key)[key] = None
         else:
-            del members[key]
+            del self._opened(index, index_key)[key]
 
     def _opened(self, index: str, index_key: IndexKey) -> MapMutation[Any, None]:
         members = self._open[index].get(index_key)

@@ -58,3 +58,12 @@ def test_update_leaves_the_original_untouched():
     original = Map({"a": 1})
     assert dict(original.update({"a": 2, "b": 3}).items()) == {"a": 2, "b": 3}
     assert dict(original.items()) == {"a": 1}
+
+
+def test_set_and_delete_leave_the_original_untouched():
+    original = Map({"a": 1})
+    assert dict(original.set("b", 2).items()) == {"a": 1, "b": 2}
+    assert len(original.delete("a")) == 0
+    with pytest.raises(KeyError):
+        original.delete("b")
+    assert dict(original.items()) == {"a": 1}
