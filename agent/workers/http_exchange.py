@@ -53,7 +53,7 @@ class HttpExchange:
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(sock_connect=PROBE_TIMEOUT_S),
             auto_decompress=False,
-            skip_auto_headers=("Accept-Encoding",),
+            headers={"Accept-Encoding": "identity"},
         )
 
     async def close(self) -> None:

@@ -2,7 +2,7 @@
 
 | The run has | Body | Parameters |
 |---|---|---|
-| Input files | A multipart form, like the one that the caller sent | Text fields |
+| Input files, or a payload with long parameters | A multipart form, like the one that the caller sent | Text fields |
 | A payload | The payload | The query string |
 | Neither | JSON | The body |
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -21,6 +22,8 @@ from nomadpy.runtime.entropy import Entropy
 
 JSON = "application/json"
 BINARY = "application/octet-stream"
+MAX_QUERY_BYTES = 3500
+"""Gunicorn has the lowest limit among common servers: 4,094 bytes for the request line."""
 
 ReadBlob = Callable[[Blob], AsyncIterator[bytes]]
 
@@ -35,7 +38,8 @@ class Request(NamedTuple):
 
 def request_for(assignment: Assignment, read: ReadBlob, entropy: Entropy) -> Request:
     """Return the request for a run whose inputs are on this node."""
-    if assignment.inputs:
+    has_long_query = assignment.payload and len(urlencode(assignment.meta)) > MAX_QUERY_BYTES
+    if assignment.inputs or has_long_query:
         # The caller cannot know the boundary, so no data of theirs can pass for a part.
         return _form(assignment, read, entropy.uuid())
     if assignment.payload:

@@ -90,6 +90,8 @@ class _Result:
     async def read(self, response: aiohttp.ClientResponse) -> None:
         """Raises InvalidRequestError for a response that breaks a limit, and NomadError if the disk fails."""
         headers = response.headers
+        if headers.get("Content-Encoding", "identity").lower() != "identity":
+            raise InvalidRequestError("it has a Content-Encoding; send the body uncompressed")
         if headers.get("Content-Type", "").lower().startswith("multipart/"):
             await self._read_parts(response)
         else:

@@ -24,16 +24,21 @@ MAX_DRAIN_S = 3600.0
 """How long an update or a drain waits for runs. It is the default deadline of a drain."""
 RESTART_DRAIN_S = 30.0
 """The same for a restart, which may be meant to cure a task that hangs."""
+IDLE_PROBE_S = 15.0
+"""How often a worker without runs is probed. A busy one may be unable to respond."""
+_FROZEN_NS = 30 * SECOND
+"""How long an idle worker that has stopped responding gets before it is restarted."""
 _REJOIN_S = 1.0
 
 
 class _Execution:
-    """A run in progress. ending: set once it must stop."""
+    """A run in progress. ending: set once it must stop. has_company: other runs were at the worker when it crashed."""
 
     def __init__(self, assignment: Assignment) -> None:
         self.assignment = assignment
         self.ending: Ending | None = None
         self.is_at_worker = False
+        self.has_company = False
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
 
@@ -66,6 +71,7 @@ class Worker:
         self._executions: dict[tuple[str, int], _Execution] = {}
         self._finished = ChangeNotifier()
         self._reported: Availability = "gone"
+        self._accepted = 0
         self._is_responding = False
         self._is_leaving = False
         self._is_exiting = False
@@ -79,6 +85,7 @@ class Worker:
         try:
             async with asyncio.TaskGroup() as group:
                 await self._until_responding()
+                group.create_task(self._probe_while_idle(group), name="idle worker probe")
                 while not self._is_leaving:
                     await self._follow_session(group)
                     if self._executions:
@@ -109,6 +116,7 @@ class Worker:
         """Report the runs that the task took with it."""
         self._is_leaving = True
         self._report_availability()
+        self._note_company()
         for execution in list(self._executions.values()):
             self._finish(execution, self._without_response(execution, "the worker exited"))
         if self._session:
@@ -138,11 +146,12 @@ class Worker:
                 self._end_early(running, "canceled")
             return
         execution = self._executions[key] = _Execution(assignment)
+        self._accepted += 1
         if assignment.is_canceled:
             # If it has just finished here, its result is ahead of this one in the queue.
             self._finish(execution, execution.outcome("canceled"))
-        elif self._is_leaving:
-            self._finish(execution, execution.outcome("interrupted", "its worker was stopped"))
+        elif self._is_leaving or not self._is_responding:
+            self._finish(execution, execution.outcome("interrupted", "its worker is unavailable"))
         else:
             execution.task = group.create_task(self._execute(execution, group), name="warm run")
 
@@ -163,6 +172,9 @@ class Worker:
             ending = execution.ending or "interrupted"
             self._finish(execution, execution.outcome(ending, "its worker did not respond"))
         except BrokenError as error:
+            # A process that is exiting can still accept a connection, and would fail the next run too.
+            self._suspect(group)
+            self._note_company()
             # The work may go on without a connection, so a run that must stop waits for the restart.
             if execution.ending is None:
                 self._finish(execution, self._without_response(execution, str(error)))
@@ -179,7 +191,14 @@ class Worker:
             return execution.outcome(execution.ending)
         if self._is_exiting or not execution.is_at_worker:
             return execution.outcome("interrupted", "its worker was stopped")
-        return execution.outcome("failed", f"{cause} before it had responded; see its logs")
+        ending: Ending = "crashed_in_company" if execution.has_company else "failed"
+        return execution.outcome(ending, f"{cause} before it had responded; see its logs")
+
+    def _note_company(self) -> None:
+        at_worker = [execution for execution in self._executions.values() if execution.is_at_worker]
+        if len(at_worker) > 1:
+            for execution in at_worker:
+                execution.has_company = True
 
     def _finish(self, execution: _Execution, outcome: Outcome) -> None:
         execution.cancel_timer()
@@ -211,21 +230,33 @@ class Worker:
             self._finished.beat()
             self._task.restart(reason)
 
-    def _suspect(self, group: asyncio.TaskGroup) -> None:
+    async def _probe_while_idle(self, group: asyncio.TaskGroup) -> None:
+        while not self._is_leaving:
+            await asyncio.sleep(IDLE_PROBE_S)
+            accepted = self._accepted
+            if self._executions or not self._is_responding:
+                continue
+            # A run that arrives in the meantime can keep the task from responding.
+            if await self._exchange.probe() and self._accepted == accepted:
+                self._suspect(group, _FROZEN_NS)
+
+    def _suspect(self, group: asyncio.TaskGroup, limit_ns: int = 0) -> None:
         """Take no runs until the task responds again."""
         if self._is_responding:
             self._is_responding = False
             self._report_availability()
-            group.create_task(self._until_responding(), name="worker probe")
+            group.create_task(self._until_responding(limit_ns), name="worker probe")
 
-    async def _until_responding(self) -> None:
+    async def _until_responding(self, limit_ns: int = 0) -> None:
+        """Restart the task if that takes longer than the limit, which is at most its start timeout."""
         loop = asyncio.get_running_loop()
         started_s = loop.time()
         backoff = Backoff(first_s=0.02, most_s=0.25)
         while problem := await self._exchange.probe():
-            limit_ns = settings_of(self._task).start_timeout
-            if loop.time() - started_s > limit_ns / SECOND:
-                reason = f"{SILENT_WORKER}{format_duration(limit_ns)}: {problem}"
+            start_ns = settings_of(self._task).start_timeout
+            timeout_ns = min(limit_ns or start_ns, start_ns)
+            if loop.time() - started_s > timeout_ns / SECOND:
+                reason = f"{SILENT_WORKER}{format_duration(timeout_ns)}: {problem}"
                 self._is_leaving = True
                 self._task.restart(reason, failed=True)
                 return

@@ -62,7 +62,7 @@ def diff_jobs(old: Job | None, new: Job | None, *, contextual: bool = True) -> J
         _object(*both("multiregion"), "Multiregion", contextual),
         _object(*both("ui"), "UI", contextual),
         _object(*both("network_policy"), "NetworkPolicy", contextual),
-        _object(*both("run_policy"), "RunPolicy", contextual),
+        _object(*both("run_policy"), "RunPolicy", contextual, {"ParentIndex"}),
         _set(*both("depends_on"), "DependsOn", contextual),
     )
     groups = [_group(before, after, contextual) for before, after in _pairs(*both("task_groups"))]

@@ -9,6 +9,8 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from nomadpy.runtime.errors import ValidationError
+
 
 @dataclasses.dataclass
 class Work:
@@ -30,11 +32,17 @@ class Work:
 
 
 def outputs_of(work: Work) -> dict[str, Path]:
-    """Return the files that the function wrote, by name."""
+    """Return the files that the function wrote, by name. Raises ValidationError for an entry that cannot be sent."""
     if "output_dir" not in vars(work):
         return {}
-    paths = sorted(path for path in work.output_dir.rglob("*") if path.is_file())
-    return {path.relative_to(work.output_dir).as_posix(): path for path in paths}
+    outputs = {}
+    for path in sorted(work.output_dir.rglob("*")):
+        name = path.relative_to(work.output_dir).as_posix()
+        if path.is_file():
+            outputs[name] = path
+        elif path.is_symlink() or not path.is_dir():
+            raise ValidationError(f"The output {name!r} is neither a file nor a link to one.")
+    return outputs
 
 
 def remove_files(work: Work) -> None:

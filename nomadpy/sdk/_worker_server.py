@@ -76,13 +76,14 @@ class Handler:
             try:
                 loop = asyncio.get_running_loop()
                 stdout = _encoded(await loop.run_in_executor(self._threads, self._function, work))
+                outputs = outputs_of(work)
             except ValidationError as error:
                 return web.Response(status=422, text=f"{error}\n")
             except (Exception, SystemExit):  # noqa: BLE001 - the function's failure is the run's result
                 text = traceback.format_exc()
                 sys.stderr.write(f"Run {work.run_id} failed:\n{text}")
                 return web.Response(status=500, body=text.encode(errors="replace"))
-            if outputs := outputs_of(work):
+            if outputs:
                 return await _send_files(request, work, stdout, outputs)
             return web.Response(body=stdout)
         finally:

@@ -1,6 +1,7 @@
 """Warm workers on real agents. A ledger that the worker writes shows what really executed."""
 
 import json
+import signal
 import sys
 import urllib.error
 import urllib.request
@@ -56,7 +57,8 @@ class Service:
         spec = job(self.name, group(task, **policies), kind="batch", Meta={"do": "echo"})
         spec["Constraints"] = workers.pop("Constraints", None)
         spec["ParameterizedJob"] = {"MetaOptional": ["do", "value"]}
-        spec["RunPolicy"] = {"Workers": {"Max": 1} | workers}
+        if workers.pop("Enabled", True):
+            spec["RunPolicy"] = {"Workers": {"Max": 1} | workers}
         self.cluster.any_api.put("/v1/jobs", {"Job": spec})
 
     def start(self, action="echo", value="", **options):
@@ -99,7 +101,10 @@ def test_one_process_serves_many_runs_and_exits_when_idle(service):
     children = service.cluster.any_api.get(f"/v1/jobs?prefix={service.name}/")
     assert [child["ID"] for child in children] == [f"{service.name}/workers"]
     wait(lambda: not psutil.pid_exists(pid), "the idle worker to exit")
-    assert service.call(payload=b'{"a": 1}').state == "succeeded"
+    for value in ("short", "é" * 4000):
+        run = service.call("echo", value, payload=b'{"a": 1}')
+        echoed = json.loads(service.cluster.sdk.read_stdout(run))
+        assert (echoed["value"], echoed["payload"]) == (value, '{"a": 1}')
 
 
 def test_files_go_in_and_out_and_are_gone_afterward(service, tmp_path):
@@ -147,6 +152,7 @@ def test_failures_follow_the_retry_policy(service):
     service.deploy()
     for action, value, state, executions, cause in (
         ("reject", "", "failed", 1, "no such color"),
+        ("link", "", "failed", 1, "'dangling' is neither a file"),
         ("raise", "", "failed", 2, "the model is on fire"),
         ("crash", "1", "succeeded", 2, ""),
         ("crash", "9", "failed", 2, "exited"),
@@ -157,6 +163,46 @@ def test_failures_follow_the_retry_policy(service):
         assert len(service.events(run, "start")) == executions
         assert cause in run.reason + instance.tasks[0].stderr_tail
     assert len(service.events(service.call("raise", retries=0), "start")) == 1
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_a_run_that_crashes_its_worker_fails_no_other(cluster, tmp_path, concurrency):
+    service = Service(cluster, f"poison-{concurrency}", tmp_path)
+    service.deploy(Min=1, Concurrency=concurrency)
+    for _ in range(2):
+        poison = service.start("poison", "0.5", retries=0)
+        others = [service.start("sleep", "0.8", retries=0) for _ in range(3)]
+        assert service.result(poison).state == "failed"
+        assert [service.result(run).state for run in others] == ["succeeded"] * 3
+    cluster.sdk.stop(service.name, purge=True)
+
+
+def test_a_frozen_worker_is_not_healthy_and_is_replaced(service):
+    service.deploy(Min=1, StartTimeout=8 * SECOND)
+    frozen = psutil.Process(service.executing(service.call()))
+    frozen.send_signal(signal.SIGSTOP)
+    wait(lambda: service.cluster.sdk.health(service.name).state != "healthy", "bad health", 60)
+    run = service.call()
+    assert run.state == "succeeded"
+    assert service.executing(run) != frozen.pid
+
+
+def test_removing_failing_workers_does_not_strand_their_runs(service):
+    service.deploy(command="false")
+    run = service.start()
+    wait(lambda: "exited with code 1" in service.cluster.sdk.get_run(run).reason, "the cause", 60)
+    service.deploy(command="true", Enabled=False)
+    assert service.result(run).state == "canceled"
+    assert service.result(service.cluster.sdk.retry_run(run)).state == "succeeded"
+
+
+def test_the_size_of_workers_comes_only_from_their_block(service):
+    service.deploy(Min=1)
+    service.call()
+    with pytest.raises(sdk.NomadError, match="workers of a fixed size"):
+        service.start(count=2)
+    with pytest.raises(sdk.NomadError, match="set min and max"):
+        service.cluster.sdk.scale(f"{service.name}/workers", "group", 3)
 
 
 def test_workers_grow_to_the_maximum_and_shrink_to_the_minimum(service):
@@ -221,8 +267,13 @@ def test_an_agent_restart_keeps_an_idle_worker_and_repeats_a_run_without_overlap
     service.deploy(Constraints=[on_node(host.name)])
     pid = service.executing(service.call())
     host.kill()
+
+    def is_connected():
+        return any(row.status == "ESTABLISHED" for row in psutil.Process(pid).net_connections())
+
+    wait(lambda: not is_connected(), "the old agent's connection to close", 30)
     host.start()
-    wait(lambda: cluster.api(host).get("/v1/agent/health"), "the agent")
+    wait(is_connected, "the new agent's probe", 90)
     slow = service.start("sleep", "5", retries=0)
     assert service.executing(slow) == pid
     host.kill()

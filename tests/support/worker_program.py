@@ -36,6 +36,11 @@ def handle(work):
             time.sleep(0.1)
     if action == "crash" and executions(work) <= int(value):
         os._exit(3)
+    if action == "poison":
+        time.sleep(float(value))
+        os._exit(3)
+    if action == "link":
+        (work.output_dir / "dangling").symlink_to("nowhere")
     if action == "raise":
         raise RuntimeError("the model is on fire")
     if action == "reject":

@@ -185,7 +185,8 @@ class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     job_index: the JobModifyIndex of its job when it was submitted, which older workers must not serve. retries: how many more
     failures are followed by an execution. worker: the allocation that executes it now. index: when that worker last had
-    something to learn about it. is_delayed: it waits for its retry delay.
+    something to learn about it. is_delayed: it waits for its retry delay. runs_alone: it may have crashed a worker, so it
+    shares none with other runs.
     """
 
     task: str
@@ -199,6 +200,7 @@ class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     index: int = 0
     is_delayed: bool = False
     is_canceled: bool = False
+    runs_alone: bool = False
 
 
 class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):

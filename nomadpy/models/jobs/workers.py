@@ -28,8 +28,12 @@ TOKEN_VARIABLE = "NOMAD_WORKER_TOKEN"  # noqa: S105
 FILE_FIELD = "input"
 PAYLOAD_FIELD = "Payload"
 
-Ending = Literal["succeeded", "rejected", "failed", "timed_out", "canceled", "interrupted"]
-"""How an execution ended. Only `failed` uses a retry. An `interrupted` run is not at fault, and is executed again."""
+Ending = Literal[
+    "succeeded", "rejected", "failed", "timed_out", "canceled", "interrupted", "crashed_in_company"
+]
+"""How an execution ended. Only `failed` uses a retry. An `interrupted` run is not at fault, and is executed again.
+If a worker crashes with several runs, any of them may be at fault, so each is executed again by itself.
+"""
 Availability = Literal["ready", "draining", "gone"]
 
 

@@ -38,12 +38,21 @@ _STATES = {
 class _Candidate:
     """A worker that accepts runs."""
 
-    __slots__ = ("free", "job_index", "worker")
+    __slots__ = ("free", "is_idle", "job_index", "worker")
 
-    def __init__(self, worker: Worker, job_index: int, free: int) -> None:
+    def __init__(self, worker: Worker, job_index: int, free: int, *, is_idle: bool) -> None:
         self.worker = worker
         self.job_index = job_index
         self.free = free
+        self.is_idle = is_idle
+
+    def take(self, row: StoredRun) -> bool:
+        """Accept a run, if possible. One that must run alone keeps later runs away until the worker is idle."""
+        runs_alone = _progress(row).runs_alone
+        has_room = self.is_idle or not runs_alone
+        self.free = 0 if runs_alone else self.free - 1
+        self.is_idle = False
+        return has_room
 
 
 def start(tx: Transaction, row: StoredRun) -> None:
@@ -66,11 +75,10 @@ def assignments(reads: Reads, job: JobKey) -> list[tuple[StoredRun, Worker]]:
     queue = ordered(rows, RUNS, "waiting").between(job, (*job, float("inf")))
     pairs = []
     for row in itertools.islice(queue, free + MAX_PASSED):
-        if chosen := _choose(row, candidates):
-            chosen.free -= 1
+        if (chosen := _choose(row, candidates)) and chosen.take(row):
             pairs.append((row, chosen.worker))
-            if len(pairs) == free:
-                break
+        if not any(candidate.free for candidate in candidates):
+            break
     return pairs
 
 
@@ -90,9 +98,16 @@ def _candidates(reads: Reads, job: JobKey) -> list[_Candidate]:
         settings = workers_of(alloc.job)
         is_wanted = alloc.desired_status == "run" and not client_terminal(alloc)
         if settings and is_wanted and node.status_description != NOT_RESPONDING:
-            free = settings.concurrency - reads.rows(RUNS).count("worker", worker.alloc_id)
-            candidates.append(_Candidate(worker, settings.parent_index, max(free, 0)))
+            busy = reads.rows(RUNS).count("worker", worker.alloc_id)
+            is_taken = busy == 1 and _has_lone_run(reads, worker)
+            free = 0 if is_taken else max(settings.concurrency - busy, 0)
+            candidates.append(_Candidate(worker, settings.parent_index, free, is_idle=not busy))
     return candidates
+
+
+def _has_lone_run(reads: Reads, worker: Worker) -> bool:
+    [row] = select(reads.rows(RUNS), "worker", worker.alloc_id)
+    return _progress(row).runs_alone
 
 
 def _choose(row: StoredRun, candidates: list[_Candidate]) -> _Candidate | None:
@@ -196,13 +211,15 @@ def _record(tx: Transaction, worker: Worker, outcome: Outcome) -> None:
     if any(file.size and not blobs.get((worker.namespace, file.digest)) for file in outcome.files):
         reason = "its outputs were deleted before its result was recorded"
         outcome = replace(outcome, ending="interrupted", reason=reason, printed=None, outputs=())
-    runs_again = outcome.ending == "interrupted" or (outcome.ending == "failed" and warm.retries)
+    is_blameless = outcome.ending in ("interrupted", "crashed_in_company")
+    runs_again = is_blameless or (outcome.ending == "failed" and warm.retries)
     if not runs_again or warm.is_canceled:
         is_stopped = runs_again or outcome.ending == "canceled"
         state = states.CANCELED if is_stopped else _STATES[outcome.ending]
         _finish(tx, row, state, _instance(tx, row, worker, outcome, state))
         return
-    warm = replace(warm, worker="")
+    runs_alone = warm.runs_alone or outcome.ending == "crashed_in_company"
+    warm = replace(warm, worker="", runs_alone=runs_alone)
     if outcome.ending == "failed":
         failed_nodes = tuple(dict.fromkeys((*warm.failed_nodes, worker.node_id)))
         warm = replace(warm, retries=warm.retries - 1, failed_nodes=failed_nodes, is_delayed=True)

@@ -11,7 +11,7 @@ from nomadpy.jobspec.workers import warm_run
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
-from nomadpy.runtime.errors import ConflictError
+from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.state.tables import run_limits
@@ -28,6 +28,10 @@ def start_command(core: Core, parent: Job, request: RunRequest) -> WarmRunStart 
     meta = request.meta or {}
     payload = request.payload or b""
     check_dispatch(rules, payload, meta)
+    if (request.count, request.cpu, request.memory_mb) != (None, None, None):
+        raise InvalidRequestError(
+            f'Count, CPU and MemoryMB cannot be set, because job "{parent.id}" has workers of a fixed size'
+        )
     check_overrides(parent, request, core.settings.job_max_priority)
     [group] = parent.task_groups or []
     if parent.stop or not group.count:

@@ -8,36 +8,40 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.jobspec.workers import with_defaults, worker_job
+from nomadpy.models.jobs.health import FAILING
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import Workers
 from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import RUNS, JobKey
+from nomadpy.state.schema import JOB_HEALTH, RUNS, JobKey
 
 
 class Pool(NamedTuple):
-    """A job, the job that runs its workers, and the number of its unfinished warm runs."""
+    """A job, the job that runs its workers, the number of its unfinished warm runs, and whether its workers keep failing."""
 
     parent: Job | None
     child: Job | None
     unfinished: int
+    is_failing: bool
 
     @staticmethod
     def of(reads: Reads, job: JobKey) -> Pool:
         """Read a job's pool."""
         namespace, job_id = job
         child = reads.job(namespace, job_id + JOB_SUFFIX)
+        record = reads.rows(JOB_HEALTH).get((namespace, job_id + JOB_SUFFIX))
         return Pool(
             parent=reads.job(namespace, job_id),
             child=child if runs_workers(child) else None,
             unfinished=reads.rows(RUNS).count("warm", job),
+            is_failing=record is not None and record.health.state == FAILING,
         )
 
     @property
     def settings(self) -> Workers | None:
         """The settings in effect, or None if the job must have no workers.
 
-        If the block was removed, the existing workers finish the runs that were submitted for them.
+        If the block was removed, the existing workers finish the runs that were submitted for them, unless they are failing.
         """
         parent = self.parent
         if parent is None or parent.stop:
@@ -47,7 +51,7 @@ class Pool(NamedTuple):
             settings = with_defaults(block)
             return replace(settings, min=0) if is_paused else settings
         is_needed = self.unfinished and self.child is not None and not self.child.stop
-        return workers_of(self.child) if is_needed else None
+        return workers_of(self.child) if is_needed and not self.is_failing else None
 
     @property
     def size(self) -> int:

@@ -25,9 +25,7 @@ def health_of_workers(
     is_paused = not any(group.count for group in job.task_groups or ())
     desired = max(health.desired if health else 0, 0 if is_paused else block.min)
 
-    def result(
-        state: str, reason: str = "", source: JobHealth | LastRun | None = None
-    ) -> JobHealth:
+    def result(state: str, reason: str = "", source: JobHealth | None = None) -> JobHealth:
         return JobHealth(
             state=state,
             reason=reason,
@@ -50,7 +48,7 @@ def health_of_workers(
     if desired and not has_enough:
         return result(states.DEPLOYING, "waiting for its workers to respond")
     if failure is not None:
-        return result(states.FAILED, f"last run: {failure.reason}", failure)
+        return result(states.FAILED, f"last run ({failure.job_id}): {failure.reason}")
     return result(states.HEALTHY, "" if responding else "the next run starts a worker")
 
 
@@ -72,13 +70,13 @@ def _responding(snapshot: Snapshot, job: Job) -> int:
     for worker in select(snapshot.rows(WORKERS), "job", (job.namespace, job.id)):
         alloc = snapshot.alloc(worker.alloc_id)
         settings = workers_of(alloc.job) if alloc and alloc.desired_status == "run" else None
-        if settings is not None and settings.parent_index >= job.job_modify_index:
+        if worker.is_accepting and settings and settings.parent_index >= job.job_modify_index:
             count += 1
     return count
 
 
 def _failure(snapshot: Snapshot, job: Job) -> LastRun | None:
-    """Return the last result if it is a failure of the current version."""
+    """Return the last result if it is a failure of the current version. It names no allocation, whose logs mix many runs."""
     phase = (job.namespace, job.id, RunPhase.FINISHED)
     by_turn = ordered(snapshot.rows(RUNS), RUNS, "turn").between(phase, (*phase, float("inf")))
     row = next(by_turn.rows(falling=True), None)
@@ -91,8 +89,6 @@ def _failure(snapshot: Snapshot, job: Job) -> LastRun | None:
         job_id=run.id,
         state=states.FAILED,
         reason=run.reason,
-        alloc_id=run.alloc_id,
-        task=run.task,
         start_time=run.submit_time,
         finish_time=run.finish_time,
         create_index=run.create_index,

@@ -12,6 +12,7 @@ from nomadpy.jobspec.validation.job import count_errors
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.calls import JobScale
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
@@ -133,6 +134,10 @@ def group_to_scale(
         raise InvalidRequestError("scaling action should not contain count if error is true")
     if (request.count or 0) > 1 and job.type in new_evaluations.SYSTEM_TYPES:
         raise InvalidRequestError(f'jobs of type "{job.type}" can only be scaled between 0 and 1')
+    if request.count is not None and runs_workers(job):
+        raise InvalidRequestError(
+            f'these workers scale with their queue; set min and max in the workers block of job "{job.parent_id}"'
+        )
     group = next((g for g in job.task_groups or [] if g.name == request.group), None)
     if group is None:
         raise InvalidRequestError(
