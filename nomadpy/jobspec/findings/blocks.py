@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 from nomadpy.hcl.durations import go_quote
 
 Fields = Mapping[str, Any]
+Lines = list[tuple[int, str]]
+"""Strings, each with its line in a template or 0."""
 
 MAX_QUOTED = 200
 """The maximum length of a name or value quoted in a finding."""
@@ -50,13 +52,13 @@ class Block(NamedTuple):
         """A field's value, "" if it is not set."""
         return str(self.fields.get(name) or "")
 
-    def lines(self) -> list[tuple[int, str]]:
+    def lines(self) -> Lines:
         """Return this block's strings, excluding its children's, each with its template line or 0.
 
         Comment lines in templates are skipped.
         """
         children = CHILDREN.get(self.kind, {})
-        rows: list[tuple[int, str]] = []
+        rows: Lines = []
         for name, value in self.fields.items():
             if not value or name in children:
                 continue
@@ -112,9 +114,9 @@ def _walk(block: Block) -> Iterator[Block]:
             )
 
 
-def _strings(value: Any) -> list[tuple[int, str]]:
+def _strings(value: Any) -> Lines:
     """Return the nonempty strings in nested lists and maps, each with line number 0."""
-    strings: list[tuple[int, str]] = []
+    strings: Lines = []
     pending = [value]
     while pending:
         item = pending.pop()

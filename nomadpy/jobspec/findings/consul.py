@@ -28,7 +28,9 @@ _MISSING_API = re.compile(
     r"CONSUL_GRPC_ADDR|(?<=[\w}\]]):850[1-3]\b|(?<![\w-])consul (?:acl|config|connect|intention|snapshot)\b"
 )
 _ENVOY = re.compile(r"NOMAD_ENVOY_(?:ADMIN|READY)_ADDR")
-_HINT = re.compile("consul|envoy|:8|/v1/|fabio")
+TEXT_HINTS = ("consul", "envoy", ":8", "/v1/", "fabio")
+"""`in_text` finds nothing in a string that has none of these, in any case."""
+_HINT = re.compile("|".join(TEXT_HINTS))
 _ENABLE_API = "set consul { builtin = true } on the clients, or external = true if they run Consul"
 
 

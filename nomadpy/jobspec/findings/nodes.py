@@ -20,6 +20,8 @@ _REPLACEMENTS = {
 _NOT_FINGERPRINTED = re.compile(r"(?:unique\.)?platform\.(?!aws\.)")
 _REFERENCE = re.compile(r"(?<!\$)\$\{\s*(attr|meta|node)\.([\w./-]+)\s*\}")
 _IN_TEMPLATE = re.compile(r'\b(?:env|mustEnv)\s+["`](attr|meta|node)\.([\w./-]+)["`]')
+TEXT_HINTS = ("attr.", "meta.", "node.")
+"""`in_text` finds nothing in a string that has none of these."""
 
 
 def in_task(task: Block, cluster: Cluster) -> Iterator[str]:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from nomadpy.jobspec.findings import consul, dispatch, ignored, nodes, values, variables
-from nomadpy.jobspec.findings.blocks import Block, Fields, blocks_of, maps
+from nomadpy.jobspec.findings.blocks import Block, Fields, Lines, blocks_of, maps
 from nomadpy.jobspec.findings.cluster import BlockCheck, Cluster
 from nomadpy.jobspec.findings.vault import VaultFindings
 
@@ -21,15 +22,20 @@ _UNSUPPORTED = {
 }
 """Group and task blocks that are stored but ignored."""
 
+_TEXT_HINTS = (*consul.TEXT_HINTS, *nodes.TEXT_HINTS, "vault", "nomad_", "${")
+"""A string is checked only if its lowercase form contains one of these. Most strings do not."""
+_TEXT_HINT = re.compile("|".join(map(re.escape, _TEXT_HINTS)))
+
 
 def findings(job: Fields, cluster: Cluster, more: Sequence[BlockCheck] = ()) -> list[str]:
     """Return what will not work in a decoded job. more: checks that need code of a higher layer, such as drivers."""
     blocks = blocks_of(job)
     vault = VaultFindings(blocks, cluster)
     ports = _PortsByGroup(blocks)
+    with_lines = [(block, _lines_to_check(block)) for block in blocks]
     all_findings = itertools.chain(
-        (finding for block in blocks for finding in _check_block(block, cluster, more, ports)),
-        (finding for block in blocks for finding in vault.in_block(block)),
+        *(_check_block(block, lines, cluster, more, ports) for block, lines in with_lines),
+        *(vault.in_block(block, lines) for block, lines in with_lines),
         dispatch.in_templates(blocks),
         variables.in_templates(
             [block for block in blocks if block.text("EmbeddedTmpl")], cluster, vault.in_template
@@ -64,8 +70,16 @@ class _PortsByGroup:
         return self._ports[block.group]
 
 
+def _lines_to_check(block: Block) -> Lines:
+    return [(line, text) for line, text in block.lines() if _TEXT_HINT.search(text.lower())]
+
+
 def _check_block(
-    block: Block, cluster: Cluster, extra_checks: Sequence[BlockCheck], ports: _PortsByGroup
+    block: Block,
+    lines: Lines,
+    cluster: Cluster,
+    extra_checks: Sequence[BlockCheck],
+    ports: _PortsByGroup,
 ) -> Iterator[str]:
     yield from map(block.finding, _check_fields(block, cluster))
     for check in extra_checks:
@@ -77,7 +91,7 @@ def _check_block(
             yield from map(block.finding, ports.of(block).in_config(block))
     reported: set[str] = set()
     has_references = False
-    for line, text in block.lines():
+    for line, text in lines:
         has_references = has_references or "${" in text
         for message in itertools.chain(
             consul.in_text(text, cluster),

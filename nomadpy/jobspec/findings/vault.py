@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from nomadpy.jobspec import vault_paths
-from nomadpy.jobspec.findings.blocks import Block, Fields, quoted
+from nomadpy.jobspec.findings.blocks import Block, Fields, Lines, quoted
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.findings.variables import unreadable
 
@@ -33,15 +33,15 @@ class VaultFindings:
             (block.group, block.task): block.fields for block in blocks if block.kind == "task"
         }
 
-    def in_block(self, block: Block) -> Iterator[str]:
-        """Return a block's findings with their locations."""
+    def in_block(self, block: Block, lines: Lines) -> Iterator[str]:
+        """Return a block's findings with their locations. lines: at least its strings that mention Vault."""
         if (block.group, block.task) not in self._tasks:
             return
         if block.kind == "task" and (vault := self._vault_of(block)) is not None:
             yield from map(block.finding, self._in_vault_block(vault))
         if block.kind == "secret" and block.text("Provider") == "vault":
             yield from map(block.finding, self._in_secret_block(block))
-        for line, text in block.lines():
+        for line, text in lines:
             if "vault" in text.lower() and (message := self._in_text(block, text)):
                 yield block.finding(message, line)
                 return
