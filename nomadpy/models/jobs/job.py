@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import NoneType
+
 import msgspec
 
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
@@ -109,29 +111,29 @@ class Availability(Wire, frozen=True, kw_only=True):
 class TaskGroup(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A task group. `inputs_version` is an extension: the job version that last deployed changed template inputs."""
 
-    name: str = always(lambda: "")
-    count: int = always(lambda: 0)
-    constraints: list[Constraint] | None = always(lambda: None)
-    affinities: list[Affinity] | None = always(lambda: None)
-    tasks: list[Task] | None = always(lambda: None)
-    spreads: list[Spread] | None = always(lambda: None)
-    volumes: dict[str, VolumeRequest] | None = always(lambda: None)
-    restart_policy: RestartPolicy | None = always(lambda: None)
-    disconnect: DisconnectStrategy | None = always(lambda: None)
-    reschedule_policy: ReschedulePolicy | None = always(lambda: None)
-    ephemeral_disk: EphemeralDisk | None = always(lambda: None)
-    update: UpdateStrategy | None = always(lambda: None)
-    migrate: MigrateStrategy | None = always(lambda: None)
-    networks: list[NetworkResource] | None = always(lambda: None)
-    meta: dict[str, str] | None = always(lambda: None)
-    services: list[Service] | None = always(lambda: None)
-    shutdown_delay: Duration | None = always(lambda: None)
-    max_run_duration: Duration | None = always(lambda: None)
-    stop_after_client_disconnect: Duration | None = always(lambda: None)
-    max_client_disconnect: Duration | None = always(lambda: None)
-    scaling: ScalingPolicy | None = always(lambda: None)
-    consul: Consul | None = always(lambda: None)
-    prevent_reschedule_on_lost: bool = always(lambda: False)
+    name: str = always(str)
+    count: int = always(int)
+    constraints: list[Constraint] | None = always(NoneType)
+    affinities: list[Affinity] | None = always(NoneType)
+    tasks: list[Task] | None = always(NoneType)
+    spreads: list[Spread] | None = always(NoneType)
+    volumes: dict[str, VolumeRequest] | None = always(NoneType)
+    restart_policy: RestartPolicy | None = always(NoneType)
+    disconnect: DisconnectStrategy | None = always(NoneType)
+    reschedule_policy: ReschedulePolicy | None = always(NoneType)
+    ephemeral_disk: EphemeralDisk | None = always(NoneType)
+    update: UpdateStrategy | None = always(NoneType)
+    migrate: MigrateStrategy | None = always(NoneType)
+    networks: list[NetworkResource] | None = always(NoneType)
+    meta: dict[str, str] | None = always(NoneType)
+    services: list[Service] | None = always(NoneType)
+    shutdown_delay: Duration | None = always(NoneType)
+    max_run_duration: Duration | None = always(NoneType)
+    stop_after_client_disconnect: Duration | None = always(NoneType)
+    max_client_disconnect: Duration | None = always(NoneType)
+    scaling: ScalingPolicy | None = always(NoneType)
+    consul: Consul | None = always(NoneType)
+    prevent_reschedule_on_lost: bool = always(bool)
     inputs_version: int = 0
     depends_on: list[Dependency] | None = None
     availability: Availability | None = None
@@ -178,8 +180,8 @@ class TakenOver(Wire, frozen=True, kw_only=True):
 class Multiregion(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """Multi-region settings. `failover`, `rollout` and `taken_over` are extensions, and servers set the last two."""
 
-    strategy: MultiregionStrategy | None = always(lambda: None)
-    regions: list[MultiregionRegion] | None = always(lambda: None)
+    strategy: MultiregionStrategy | None = always(NoneType)
+    regions: list[MultiregionRegion] | None = always(NoneType)
     failover: MultiregionFailover | None = None
     rollout: RegionRollout | None = None
     taken_over: TakenOver | None = None
@@ -191,19 +193,19 @@ class Multiregion(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class PeriodicConfig(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    enabled: bool = always(lambda: False)
-    spec: str = always(lambda: "")
-    specs: list[str] | None = always(lambda: None)
-    spec_type: str = always(lambda: "")
-    prohibit_overlap: bool = always(lambda: False)
-    time_zone: str = always(lambda: "")
+    enabled: bool = always(bool)
+    spec: str = always(str)
+    specs: list[str] | None = always(NoneType)
+    spec_type: str = always(str)
+    prohibit_overlap: bool = always(bool)
+    time_zone: str = always(str)
     max_running: int = 0
 
 
 class ParameterizedJobConfig(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    payload: str = always(lambda: "")
-    meta_required: list[str] | None = always(lambda: None)
-    meta_optional: list[str] | None = always(lambda: None)
+    payload: str = always(str)
+    meta_required: list[str] | None = always(NoneType)
+    meta_optional: list[str] | None = always(NoneType)
     max_running: int = 0
     concurrency_key: str = ""
 
@@ -225,46 +227,46 @@ class JobVersionTag(Wire, frozen=True, kw_only=True):
 
 
 class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    region: str = always(lambda: "")
-    namespace: str = always(lambda: "")
-    id: str = always(lambda: "")
-    name: str = always(lambda: "")
-    type: str = always(lambda: "")
-    priority: int = always(lambda: 0)
-    all_at_once: bool = always(lambda: False)
-    datacenters: list[str] | None = always(lambda: None)
-    node_pool: str = always(lambda: "")
-    constraints: list[Constraint] | None = always(lambda: None)
-    affinities: list[Affinity] | None = always(lambda: None)
-    task_groups: list[TaskGroup] | None = always(lambda: None)
-    update: UpdateStrategy | None = always(lambda: None)
-    multiregion: Multiregion | None = always(lambda: None)
-    spreads: list[Spread] | None = always(lambda: None)
-    periodic: PeriodicConfig | None = always(lambda: None)
-    parameterized_job: ParameterizedJobConfig | None = always(lambda: None)
+    region: str = always(str)
+    namespace: str = always(str)
+    id: str = always(str)
+    name: str = always(str)
+    type: str = always(str)
+    priority: int = always(int)
+    all_at_once: bool = always(bool)
+    datacenters: list[str] | None = always(NoneType)
+    node_pool: str = always(str)
+    constraints: list[Constraint] | None = always(NoneType)
+    affinities: list[Affinity] | None = always(NoneType)
+    task_groups: list[TaskGroup] | None = always(NoneType)
+    update: UpdateStrategy | None = always(NoneType)
+    multiregion: Multiregion | None = always(NoneType)
+    spreads: list[Spread] | None = always(NoneType)
+    periodic: PeriodicConfig | None = always(NoneType)
+    parameterized_job: ParameterizedJobConfig | None = always(NoneType)
     reschedule: ReschedulePolicy | None = None
     migrate: MigrateStrategy | None = None
     depends_on: list[Dependency] | None = None
     network_policy: NetworkPolicy | None = None
-    meta: dict[str, str] | None = always(lambda: None)
-    ui: JobUIConfig | None = always(lambda: None)
-    stop: bool = always(lambda: False)
-    parent_id: str = always(lambda: "")
-    dispatched: bool = always(lambda: False)
-    dispatch_idempotency_token: str = always(lambda: "")
-    payload: bytes | None = always(lambda: None)
-    consul_namespace: str = always(lambda: "")
-    vault_namespace: str = always(lambda: "")
-    nomad_token_id: str = always(lambda: "")
-    status: str = always(lambda: "")
-    status_description: str = always(lambda: "")
-    stable: bool = always(lambda: False)
-    version: int = always(lambda: 0)
-    submit_time: int = always(lambda: 0)
-    create_index: int = always(lambda: 0)
-    modify_index: int = always(lambda: 0)
-    job_modify_index: int = always(lambda: 0)
-    version_tag: JobVersionTag | None = always(lambda: None)
+    meta: dict[str, str] | None = always(NoneType)
+    ui: JobUIConfig | None = always(NoneType)
+    stop: bool = always(bool)
+    parent_id: str = always(str)
+    dispatched: bool = always(bool)
+    dispatch_idempotency_token: str = always(str)
+    payload: bytes | None = always(NoneType)
+    consul_namespace: str = always(str)
+    vault_namespace: str = always(str)
+    nomad_token_id: str = always(str)
+    status: str = always(str)
+    status_description: str = always(str)
+    stable: bool = always(bool)
+    version: int = always(int)
+    submit_time: int = always(int)
+    create_index: int = always(int)
+    modify_index: int = always(int)
+    job_modify_index: int = always(int)
+    version_tag: JobVersionTag | None = always(NoneType)
     # Servers set these on submission, so that neither an upgrade nor a namespace change publishes a blocked route.
     traefik_tags_version: int | None = None
     traefik_default_rule: str | None = None
@@ -300,26 +302,26 @@ class JobSummary(Wire, frozen=True, kw_only=True):
 
 
 class JobListStub(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    id: str = always(lambda: "")
-    parent_id: str = always(lambda: "")
-    name: str = always(lambda: "")
-    namespace: str = always(lambda: "")
-    datacenters: list[str] | None = always(lambda: None)
-    type: str = always(lambda: "")
-    priority: int = always(lambda: 0)
-    periodic: bool = always(lambda: False)
-    parameterized_job: bool = always(lambda: False)
-    stop: bool = always(lambda: False)
-    status: str = always(lambda: "")
-    status_description: str = always(lambda: "")
-    job_summary: JobSummary | None = always(lambda: None)
-    create_index: int = always(lambda: 0)
-    modify_index: int = always(lambda: 0)
-    job_modify_index: int = always(lambda: 0)
-    submit_time: int = always(lambda: 0)
+    id: str = always(str)
+    parent_id: str = always(str)
+    name: str = always(str)
+    namespace: str = always(str)
+    datacenters: list[str] | None = always(NoneType)
+    type: str = always(str)
+    priority: int = always(int)
+    periodic: bool = always(bool)
+    parameterized_job: bool = always(bool)
+    stop: bool = always(bool)
+    status: str = always(str)
+    status_description: str = always(str)
+    job_summary: JobSummary | None = always(NoneType)
+    create_index: int = always(int)
+    modify_index: int = always(int)
+    job_modify_index: int = always(int)
+    submit_time: int = always(int)
     meta: dict[str, str] | None = None
-    multiregion: Multiregion | None = always(lambda: None)
-    node_pool: str = always(lambda: "")
+    multiregion: Multiregion | None = always(NoneType)
+    node_pool: str = always(str)
     health: JobHealth | None = None
 
 

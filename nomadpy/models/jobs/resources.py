@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import NoneType
+
 import msgspec
 
 from nomadpy.models.base import Wire, always
@@ -21,10 +23,10 @@ class DNSConfig(Wire, frozen=True, kw_only=True):
 
 
 class Port(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    label: str = always(lambda: "")
+    label: str = always(str)
     value: int = 0
     to: int = 0
-    host_network: str = always(lambda: "")
+    host_network: str = always(str)
     ignore_collision: bool = False
 
 
@@ -33,7 +35,7 @@ class CNIConfig(Wire, frozen=True, kw_only=True):
 
 
 class NetworkResource(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    mode: str = always(lambda: "")
+    mode: str = always(str)
     device: str = ""
     cidr: str = ""
     ip: str = ""
@@ -48,10 +50,10 @@ class NetworkResource(Wire, frozen=True, kw_only=True, omit_defaults=True):
 class RequestedDevice(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A device request. `share` is an extension that requests thousandths of each device."""
 
-    name: str = always(lambda: "")
-    count: int | None = always(lambda: None)
-    constraints: list[Constraint] | None = always(lambda: None)
-    affinities: list[Affinity] | None = always(lambda: None)
+    name: str = always(str)
+    count: int | None = always(NoneType)
+    constraints: list[Constraint] | None = always(NoneType)
+    affinities: list[Affinity] | None = always(NoneType)
     share: int | None = None
 
 
@@ -63,16 +65,16 @@ class NUMAResource(Wire, frozen=True, kw_only=True):
 class Resources(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A task's resources. `resize` is an extension; see resizing.py."""
 
-    cpu: int = always(lambda: 0)
-    cores: int = always(lambda: 0)
-    memory_mb: int = always(lambda: 0)
-    memory_max_mb: int = always(lambda: 0)
-    disk_mb: int = always(lambda: 0)
-    networks: list[NetworkResource] | None = always(lambda: None)
-    devices: list[RequestedDevice] | None = always(lambda: None)
-    numa: NUMAResource | None = always(lambda: None)
-    secrets_mb: int = always(lambda: 0)
-    iops: int = always(lambda: 0)
+    cpu: int = always(int)
+    cores: int = always(int)
+    memory_mb: int = always(int)
+    memory_max_mb: int = always(int)
+    disk_mb: int = always(int)
+    networks: list[NetworkResource] | None = always(NoneType)
+    devices: list[RequestedDevice] | None = always(NoneType)
+    numa: NUMAResource | None = always(NoneType)
+    secrets_mb: int = always(int)
+    iops: int = always(int)
     resize: str | None = None
 
 
@@ -81,14 +83,14 @@ class Attribute(Wire, frozen=True, kw_only=True, omit_defaults=True):
     int_val: int | None = msgspec.field(default=None, name="Int")
     string_val: str | None = msgspec.field(default=None, name="String")
     bool_val: bool | None = msgspec.field(default=None, name="Bool")
-    unit: str = always(lambda: "")
+    unit: str = always(str)
 
 
 class PortMapping(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    label: str = always(lambda: "")
-    value: int = always(lambda: 0)
+    label: str = always(str)
+    value: int = always(int)
     to: int = 0
-    host_ip: str = always(lambda: "")
+    host_ip: str = always(str)
 
 
 class AllocatedCpuResources(Wire, frozen=True, kw_only=True):
@@ -104,10 +106,10 @@ class AllocatedMemoryResources(Wire, frozen=True, kw_only=True):
 class AllocatedDeviceResource(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """Allocated devices. `share` is an extension: thousandths of each device, or 0 for whole devices."""
 
-    vendor: str = always(lambda: "")
-    type: str = always(lambda: "")
-    name: str = always(lambda: "")
-    device_ids: list[str] | None = always(lambda: None)
+    vendor: str = always(str)
+    type: str = always(str)
+    name: str = always(str)
+    device_ids: list[str] | None = always(NoneType)
     share: int = 0
 
 
