@@ -24,16 +24,17 @@ def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
     """Return a message for each unknown, missing or mistyped key in `config`; [] if `decode` will succeed."""
     hints = _hints(schema)
     errors = [f"unknown key {key!r}" for key in sorted(config) if key not in hints]
-    for field in _fields(schema):
-        value = config.get(field.encode_name)
+    required = _required_keys(schema)
+    for key, hint in hints.items():
+        value = config.get(key)
         if value is None:
-            if field.required:
-                errors.append(f"{field.encode_name} is required")
+            if key in required:
+                errors.append(f"{key} is required")
             continue
         try:
-            _convert(value, hints[field.encode_name])
+            _convert(value, hint)
         except msgspec.ValidationError as error:
-            errors.append(f"{field.encode_name}: {_sentence(str(error))}")
+            errors.append(f"{key}: {_sentence(str(error))}")
     return errors
 
 
@@ -70,6 +71,11 @@ def _hints(schema: type[msgspec.Struct]) -> dict[str, Any]:
 @functools.cache
 def _fields(schema: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
     return msgspec.structs.fields(schema)
+
+
+@functools.cache
+def _required_keys(schema: type[msgspec.Struct]) -> frozenset[str]:
+    return frozenset(field.encode_name for field in _fields(schema) if field.required)
 
 
 def _convert(value: Any, kind: Any) -> Any:

@@ -34,7 +34,9 @@ _PRESENT = frozenset(
 
 def filled(base: Block, over: Block | None) -> Block:
     """Return `base` with `over` applied on top. Neither is modified."""
-    return {**base, **{key: value for key, value in (over or {}).items() if value is not None}}
+    if not over:
+        return dict(base)
+    return {**base, **{key: value for key, value in over.items() if value is not None}}
 
 
 def task(raw: Block, job: Block, group: Block) -> Block:

@@ -100,12 +100,13 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         # Nomad requires a version here, which a node does not know until it has reached Vault.
         target = f"${{attr.{vault_paths.attribute(cluster, 'accessible')}}}"
         require(Constraint(l_target=target, operand="is_set"), once_per_target=True)
-    native = [service for service in all_services(group) if service.provider == "nomad"]
+    services = all_services(group)
+    native = [service for service in services if service.provider == "nomad"]
     if native:
         require(SERVICE_DISCOVERY)
         if any(service.checks for service in native):
             require(SERVICE_CHECKS)
-    if any(service.ingress_gateway or service.exposed_paths for service in all_services(group)):
+    if any(service.ingress_gateway or service.exposed_paths for service in services):
         require(LISTENERS)
     if any(images_of_group(group)):
         require(IMAGES)
@@ -115,7 +116,7 @@ def _group(job: Job, group: TaskGroup) -> TaskGroup:
         # Adopting a running image must leave the rest of the job as its release recorded it.
         if task.meta and (pin := pulled_pin(task)) and not pin.adopted:
             require(_PINS)
-    if any(service.transparent_proxy for service in all_services(group)):
+    if any(service.transparent_proxy for service in services):
         require(VIRTUAL_NAMES)
     if any(network.mode == "bridge" for network in group.networks or []):
         if job.network_policy is not None:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import Job, all_services
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
 from nomadpy.models.network.middleware import DEFINITIONS, MIDDLEWARE_FORMAT, plain_name
 from nomadpy.models.network.overlay import NAT_ATTRIBUTE
@@ -80,6 +80,8 @@ def with_translated_tags(
 
 def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
     """Return the job's blocked routes, and whether some nodes cannot serve the others."""
+    if not any(map(all_services, job.task_groups or ())):
+        return []
     routes = [declared.route for declared in job_routes(job, dialects)]
     warnings = [
         f'the ingress block of service "{route.service}" is blocked: {route.problem}'

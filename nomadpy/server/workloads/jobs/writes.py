@@ -102,8 +102,9 @@ class JobWrites:
     ) -> tuple[Job, list[str]]:
         """Admit a job for registration, and return it with its warnings. Raises NomadError."""
         core = self._core
-        admitted = await self._admit(context, request, snapshot, core.entropy.uuid)
-        findings = await self._findings(context, request, snapshot)
+        large = is_large(request.job)
+        admitted = await self._admit(context, request, snapshot, core.entropy.uuid, large=large)
+        findings = await self._findings(context, request, snapshot, large=large)
         job = admitted.job
         check_registration_enabled(snapshot)
         counted = with_preserved_fields(
@@ -123,6 +124,8 @@ class JobWrites:
         request: calls.JobWrite,
         snapshot: Snapshot,
         new_id: Callable[[], str] | None = None,
+        *,
+        large: bool,
     ) -> Admitted:
         """Admit large jobs off the event loop. For small ones, a thread costs more than the work."""
         work = functools.partial(
@@ -135,16 +138,15 @@ class JobWrites:
             rights=context.principal.rights,
             rules=self._core.extensions.admission_rules,
         )
-        if is_large(request.job):
+        if large:
             admitted: Admitted = await self._run_blocking(work)
             return admitted
         # A dry run generates no scaling policy IDs, so its canonical form must not be reused.
         return work(similar=self._similar if new_id else None)
 
     async def _findings(
-        self, context: CallContext, request: calls.JobWrite, snapshot: Snapshot
+        self, context: CallContext, request: calls.JobWrite, snapshot: Snapshot, *, large: bool
     ) -> list[str]:
-        large = is_large(request.job)
         shape = None if large else self._similar.shape_of(request.job, request.options.namespace)
         work = functools.partial(
             job_findings, self._services, request, snapshot, context.principal.rights, shape
@@ -207,12 +209,13 @@ class JobWrites:
         notes: list[str] = []
         problems: list[str] = []
         text = ""
+        large = is_large(request.job)
         try:
-            notes += (await self._admit(context, request, snapshot)).notes
+            notes += (await self._admit(context, request, snapshot, large=large)).notes
         except (InvalidRequestError, ValidationError) as error:
             text = error.message
             problems = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]
-        notes += await self._findings(context, request, snapshot)
+        notes += await self._findings(context, request, snapshot, large=large)
         if not context.principal.rights.allows("node:read"):
             notes.append(NODES_NOT_CHECKED)
         return written(
