@@ -16,6 +16,8 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+import msgspec
+
 from nomadpy.state.engine.ordered import SortedKeys, Span
 
 # immutables has no wheels for newer versions.
@@ -160,6 +162,14 @@ def ordered(rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
     return Span(rows.places(order), lambda place: get(key(place)))  # type: ignore[arg-type, return-value]
 
 
+class _Unmerged(msgspec.Struct, frozen=True, gc=False):
+    """One transaction's changes to a sort order, linked to the earlier ones. `total` counts the changes in all of them."""
+
+    changes: dict[Any, bool]
+    earlier: _Unmerged | None
+    total: int
+
+
 class _Order(Generic[K]):
     """The sort order of one table version, stored as an older order plus the changes since.
 
@@ -169,36 +179,39 @@ class _Order(Generic[K]):
 
     __slots__ = ("_state",)
 
-    def __init__(self, base: SortedKeys[K] | None, delta: Map[K, bool]) -> None:
+    def __init__(self, base: SortedKeys[K] | None, unmerged: _Unmerged | None = None) -> None:
         # One attribute, so that a reader in another thread sees a matching pair.
-        self._state = (base, delta)
+        self._state = (base, unmerged)
 
     def places(self, everything: Callable[[], Iterable[K]]) -> SortedKeys[K]:
         """Return all sort keys in order. everything: yields them in arbitrary order."""
-        base, delta = self._state
-        if base is not None and not delta:
+        base, unmerged = self._state
+        if base is not None and unmerged is None:
             return base
-        merged = SortedKeys.of(everything()) if base is None else base.changed(delta.items())
-        self._state = (merged, Map())
+        merged = SortedKeys.of(everything()) if base is None else _merge(base, unmerged)
+        self._state = (merged, None)
         return merged
 
     def changed(self, changes: dict[K, bool]) -> _Order[K]:
         """Return the order with sort keys added (True) or removed (False)."""
-        base, delta = self._state
+        base, unmerged = self._state
         if base is None:
-            return _Order(None, delta)
-        if len(delta) + len(changes) > MAX_UNMERGED:
-            if delta:
-                base = base.changed(delta.items())
-            return _Order(base.changed(changes.items()), Map())
-        mutation = delta.mutate()
-        for sort_key, present in changes.items():
-            # Two changes to the same sort key cancel out.
-            if sort_key in mutation:
-                del mutation[sort_key]
-            else:
-                mutation[sort_key] = present
-        return _Order(base, mutation.finish())
+            return _Order(None)
+        total = len(changes) + (0 if unmerged is None else unmerged.total)
+        if total > MAX_UNMERGED:
+            return _Order(_merge(base, unmerged).changed(changes.items()))
+        return _Order(base, _Unmerged(changes.copy(), unmerged, total))
+
+
+def _merge(base: SortedKeys[K], unmerged: _Unmerged | None) -> SortedKeys[K]:
+    # A sort key's changes alternate between adding and removing it, so pairs cancel out in either direction.
+    net: dict[K, bool] = {}
+    while unmerged is not None:
+        for sort_key, present in unmerged.changes.items():
+            if net.pop(sort_key, None) is None:
+                net[sort_key] = present
+        unmerged = unmerged.earlier
+    return base.changed(net.items()) if net else base
 
 
 MAX_UNMERGED = 192
@@ -244,7 +257,7 @@ class Table(Generic[K, V]):
                     groups.setdefault(index_key, {})[key] = None
             indexes[name] = Map({k: Map(v) for k, v in groups.items()})
         base = None if rows else _NO_KEYS
-        orders = {name: _Order[Any](base, Map()) for name in (_BY_KEY, *spec.orders)}
+        orders = {name: _Order[Any](base) for name in (_BY_KEY, *spec.orders)}
         sums: dict[Any, dict[str, int]] = {}
         if spec.sums is not None:
             for group, amounts, count in _by_kind(spec.sums, rows.values()):
@@ -278,7 +291,8 @@ class Table(Generic[K, V]):
 
     def members(self, index: str, index_key: IndexKey) -> Sequence[K]:
         """Keys of the rows under one index key, in order."""
-        return sorted(self._indexes[index].get(index_key, _NO_MEMBERS))
+        members = self._indexes[index].get(index_key)
+        return sorted(members) if members else []
 
     def count(self, index: str, index_key: IndexKey) -> int:
         """How many rows are under one index key."""
@@ -360,11 +374,12 @@ class TableWriter(Generic[K, V]):
         self._rows[key] = row
         for name, index_of in self.spec.indexes.items():
             new = index_of(row)
-            old = None if before is None else index_of(before)
-            if new == old:
-                continue
-            if old is not None:
-                self._change(name, old, key, present=False)
+            if before is not None:
+                old = index_of(before)
+                if old == new:
+                    continue
+                if old is not None:
+                    self._change(name, old, key, present=False)
             if new is not None:
                 self._change(name, new, key, present=True)
         if self.spec.multi_indexes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.state.engine.table import (
+    MAX_UNMERGED,
     OrderSpec,
     SumSpec,
     Table,
@@ -220,6 +222,28 @@ def test_secondary_order_tracks_row_updates(
         if listed:
             assert list(ordered(table, NUMBERED, "number")) == sorted(model.values())
     assert list(ordered(table, NUMBERED, "number")) == sorted(model.values())
+
+
+def test_every_version_has_its_own_order_after_many_unread_transactions() -> None:
+    rng = random.Random(1)
+    table, model, versions = table_of(NUMBERED), {}, []
+    for _ in range(3 * MAX_UNMERGED):
+        writer = table.writer()
+        key = rng.choice("abcdef")
+        if rng.random() < 0.3:
+            writer.delete(key)
+            model.pop(key, None)
+        else:
+            model[key] = (rng.randrange(3), key)
+            writer.put(key, model[key])
+        table = writer.commit()
+        versions.append((table, dict(model)))
+        # A write after the commit belongs to no version.
+        writer.put("later", (0, "later"))
+    rng.shuffle(versions)
+    for table, model in versions:
+        assert list(table.keys()) == sorted(model)
+        assert list(table.places("number")) == sorted(model.values())
 
 
 def test_indexes_share_the_set_of_rows_that_were_inserted_together() -> None:
