@@ -56,7 +56,8 @@ def settle(tx: Transaction) -> None:
     alloc_endpoints.follow(tx)
     framework_tasks.follow(tx, allocs)
     sessions.follow(tx, changes)
-    _count_deployments(tx, allocs)
+    if allocs:
+        _count_deployments(tx, allocs)
     touched = _set_statuses(tx, changes)
     child_queue.follow(tx)
     runs.follow(tx, touched)
@@ -166,7 +167,8 @@ def _count_summaries(tx: Transaction, changes: list[Change], allocs: list[Change
     fresh: dict[JobKey, None] = {}
     groups: dict[JobKey, dict[str, _Counts]] = {}
     # Each job as it was before the transaction, and after the status updates.
-    for change in [c for c in tx.changes() if c.table == "jobs"]:
+    jobs = tx.changes_to(schema.JOBS)
+    for change in jobs:
         job: Job | None = change.after
         if job is None:
             tx.delete(schema.JOB_SUMMARIES, change.key)
@@ -185,7 +187,7 @@ def _count_summaries(tx: Transaction, changes: list[Change], allocs: list[Change
         _close(tx, key, counts)
     for key in fresh:
         _begin(tx, key, changes)
-    _count_children(tx, fresh)
+    _count_children(tx, jobs, fresh)
 
 
 def _begin(tx: Transaction, key: JobKey, changes: list[Change]) -> None:
@@ -299,9 +301,9 @@ def _count_queued(
             counts[name].queued = number
 
 
-def _count_children(tx: Transaction, fresh: dict[JobKey, None]) -> None:
+def _count_children(tx: Transaction, jobs: list[Change], fresh: dict[JobKey, None]) -> None:
     """Update the parents' child counts. A new parent has already been fully counted."""
-    for change in [c for c in tx.changes() if c.table == "jobs"]:
+    for change in jobs:
         before: Job | None = change.before
         after: Job | None = change.after
         row = before if after is None else after

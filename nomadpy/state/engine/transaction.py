@@ -20,7 +20,16 @@ V = TypeVar("V")
 class Transaction(Reads):
     """Changes at one index, invisible to other reads until they are committed. Reads see its own writes."""
 
-    __slots__ = ("_base", "_changes", "_commit", "_writers", "command", "index", "now_ns")
+    __slots__ = (
+        "_base",
+        "_changes",
+        "_commit",
+        "_tables",
+        "_writers",
+        "command",
+        "index",
+        "now_ns",
+    )
 
     def __init__(
         self, base: Snapshot, index: int, now_ns: int, command: str, commit: Commit
@@ -28,6 +37,7 @@ class Transaction(Reads):
         """command: the name of the entry's command. commit: called when the `with` block ends without an exception."""
         self._commit = commit
         self._base = base
+        self._tables = base.tables
         self._writers: dict[str, TableWriter[Any, Any]] = {}
         self._changes: dict[tuple[str, Any], Change] = {}
         self.index = index
@@ -37,7 +47,7 @@ class Transaction(Reads):
     def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table, including this transaction's writes."""
         writer = self._writers.get(spec.name)
-        return self._base.rows(spec) if writer is None else writer
+        return self._tables[spec.name] if writer is None else writer
 
     def table_index(self, *tables: str) -> int:
         """The highest index at which any of these tables was written, this transaction included."""
@@ -79,6 +89,13 @@ class Transaction(Reads):
         """Return the changes so far, one per row, in order of first write."""
         return [c for c in self._changes.values() if c.before is not c.after]
 
+    def changes_to(self, spec: TableSpec[K, V]) -> list[Change]:
+        """Like `changes`, for one table."""
+        name = spec.name
+        if name not in self._writers:
+            return []
+        return [c for c in self._changes.values() if c.table == name and c.before is not c.after]
+
     def __enter__(self) -> Transaction:
         return self
 
@@ -94,9 +111,8 @@ class Transaction(Reads):
     def _writer(self, spec: TableSpec[K, V]) -> TableWriter[K, V]:
         writer = self._writers.get(spec.name)
         if writer is None:
-            writer = self._base.tables[spec.name].writer()
-            self._writers[spec.name] = writer
-        return cast("TableWriter[K, V]", writer)
+            writer = self._writers[spec.name] = self._tables[spec.name].writer()
+        return writer
 
     def _note(self, table: str, key: Any, before: Any, after: Any) -> None:
         first = self._changes.get((table, key))

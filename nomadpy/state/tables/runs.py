@@ -44,7 +44,7 @@ def follow(tx: Transaction, touched: list[JobKey]) -> None:
     """Open, update and finish the runs of the jobs whose rows changed. Job statuses must be up to date."""
     if not touched or tx.log_format() < RUNS_FORMAT:
         return
-    earlier = {change.key: change.before for change in tx.changes() if change.table == JOBS.name}
+    earlier = {change.key: change.before for change in tx.changes_to(JOBS)}
     rows = []
     for key in touched:
         job = tx.job(*key)

@@ -31,6 +31,7 @@ _JOB_PARTS = frozenset(
     for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES, schema.WORKERS)
 )
 _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH))
+_AFFECT_OTHERS = frozenset(spec.name for spec in (schema.NODES, schema.ALERTS))
 HEALTH_INPUTS = (
     _JOB_PARTS
     | _KEYED_BY_JOB
@@ -44,8 +45,10 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
     """Yield the jobs whose health a log entry may have changed, including their parents."""
     parents: dict[JobKey, str] = {}
     for change in changes.changes:
+        if change.table not in HEALTH_INPUTS:
+            continue
         row = change.before if change.after is None else change.after
-        if change.table in (schema.NODES.name, schema.ALERTS.name):
+        if change.table in _AFFECT_OTHERS:
             for key in jobs_affected_by(change, snapshot):
                 parents.setdefault(key, "")
         if change.table in _JOB_PARTS:
