@@ -186,7 +186,6 @@ class Container:
     memory_limit_mb: float = 0
     borrows: bool = False
     """Whether the limit is also its `memory_max`, which quotas count under oversubscription."""
-    resize: str = field(default="", kw_only=True)
     gpus: int = 0
     shares_gpus: bool = field(default=False, kw_only=True)
     files: list[File] = field(default_factory=list)
@@ -205,6 +204,7 @@ class Container:
     meta: dict[str, str] = field(default_factory=dict)
     has_token: bool = False
     """Whether NOMAD_TOKEN holds its workload identity."""
+    resize: str = field(default="", kw_only=True)
 
     def reveal(self, secret: Secret) -> str:
         """Return a placeholder that resolves to the secret when the task starts."""

@@ -88,7 +88,8 @@ class JobDispatchResponse(Wire, frozen=True, kw_only=True):
     eval_create_index: int = 0
     job_create_index: int = 0
     index: int = 0
-    run_id: str = ""
+    run_id: str | msgspec.UnsetType = msgspec.UNSET
+    """Present only if a warm worker executes the run."""
 
 
 class JobScaleStatusResponse(Wire, frozen=True, kw_only=True):

@@ -32,7 +32,7 @@ Ending = Literal[
     "succeeded", "rejected", "failed", "timed_out", "canceled", "interrupted", "crashed_in_company"
 ]
 """How an execution ended. Only `failed` uses a retry. An `interrupted` run is not at fault, and is executed again.
-If a worker crashes with several runs, any of them may be at fault, so each is executed again by itself.
+If a worker crashes with several runs, any of them may be at fault, so each is executed again without other runs.
 """
 Availability = Literal["ready", "draining", "gone"]
 

@@ -95,12 +95,8 @@ class Extensions(msgspec.Struct, frozen=True):
     """Complete a registration request before admission. Each returns the request and warnings."""
     admission_rules: list[AdmissionRule] = []
     job_policies: list[JobPolicy] = []
-    run_starters: list[Callable[[Job, RunRequest], WarmRunStart | None]] = []
-    """Each can take over a run of a parameterized job, which then gets no child job. They raise NomadError."""
     health_checks: list[HealthCheck] = []
     """Each returns why a job whose tasks are healthy does not work, or ""."""
-    deployment_gates: list[DeploymentGate] = []
-    """Each can keep an active deployment from promoting its canaries and replacing more instances."""
     host_names: list[Callable[[Job], Iterable[str]]] = []
     """Each returns the host names of a job that count against its quota."""
     contention: list[Callable[[], Contention | None]] = []
@@ -127,6 +123,10 @@ class Extensions(msgspec.Struct, frozen=True):
     """Each takes the state and the time, and returns backups for `cluster status`."""
     alert_checks: dict[Check, TableSpec[Any, Any] | None] = {}
     """Each with the table that it scans, if any. Such a check is not repeated in every round."""
+    run_starters: list[Callable[[Job, RunRequest], WarmRunStart | None]] = []
+    """Each can take over a run of a parameterized job, which then gets no child job. They raise NomadError."""
+    deployment_gates: list[DeploymentGate] = []
+    """Each can keep an active deployment from promoting its canaries and replacing more instances."""
 
 
 class AllPolicies:

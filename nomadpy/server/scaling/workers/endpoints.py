@@ -64,7 +64,7 @@ class WorkerEndpoints:
 
 
 def _is_current(snapshot: Snapshot, request: WorkerPoll) -> bool:
-    """Whether a session goes on. A restore ends every session, because it brings back finished runs."""
+    """Whether a session is still valid. A restore ends every session, because it brings back finished runs."""
     worker = snapshot.rows(WORKERS).get(request.alloc_id)
     if worker is None or worker.session != request.session:
         return False
