@@ -123,13 +123,22 @@ def stated_times(alert):
     return [calendar.timegm(time.strptime(moment, "%Y-%m-%d %H:%M:%S")) for moment in moments]
 
 
-def test_a_migration_to_another_machine_needs_nobody(site):
+def test_a_migration_to_another_machine_needs_only_firewall_rules_for_its_address(site):
     (host,) = site.hosts_of("db")
     image = site.lab.shared / "snapshot.img"
     with site.step("Migration of the database's host", outage=True):
         host.shut_down()
         host.save_disk(image)
         site.hosts[site.hosts.index(host)] = moved = boot_from(site, "moved", image)
+        wait(site.has_every_host, "the moved host to rejoin")
+        # These hosts have no WireGuard, and ufw admits VXLAN only from the former address.
+        advice = "cluster add -open-firewall"
+        wait(
+            lambda: advice in site.laptop.attempt("nomadpy network status", "2>&1").stdout,
+            "the report of the blocked tunnel",
+        )
+        print(site.laptop.attempt("nomadpy network status; nomadpy alerts", "2>&1").stdout)
+        site.nomadpy(f"{advice} root@{moved.address}")
     assert site.hosts_of("db") == [moved]
     with site.step("Return of the former machine"):
         host.power_on()

@@ -33,7 +33,7 @@ class VaultFindings:
             (block.group, block.task): block.fields for block in blocks if block.kind == "task"
         }
 
-    def in_block(self, block: Block, lines: Lines) -> Iterator[str]:
+    def in_block(self, block: Block, lines: Lines | None = None) -> Iterator[str]:
         """Return a block's findings with their locations. lines: at least its strings that mention Vault."""
         if (block.group, block.task) not in self._tasks:
             return
@@ -41,7 +41,7 @@ class VaultFindings:
             yield from map(block.finding, self._in_vault_block(vault))
         if block.kind == "secret" and block.text("Provider") == "vault":
             yield from map(block.finding, self._in_secret_block(block))
-        for line, text in lines:
+        for line, text in block.lines() if lines is None else lines:
             if "vault" in text.lower() and (message := self._in_text(block, text)):
                 yield block.finding(message, line)
                 return
