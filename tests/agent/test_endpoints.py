@@ -88,6 +88,8 @@ async def test_every_method_of_a_node_is_served() -> None:
             "ClientIngress.ProbeInstance",
             "ClientLogs.Search",
         }
+        # Only on a client with a real disk.
+        served.add("ClientRunFile.ReadLog")
         # Only with a volume_backups block.
         served |= {"ClientHostVolume.Run", "ClientHostVolume.Backups"}
         assert served == {name for name, row in METHODS.items() if row.where == "node"}

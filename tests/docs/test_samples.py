@@ -10,6 +10,7 @@ from nomadpy.config.load import load_text, unused_settings
 from nomadpy.hcl.diagnostics import NamedText
 from nomadpy.hcl.format import format_text
 from nomadpy.hcl.functions.library import library
+from nomadpy.hcl.functions.signature import STRING, Function, Parameter
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.hcl.job import parse_job
 from nomadpy.jobspec.parsing.decode import decode
@@ -32,6 +33,7 @@ _TASK = 'task "app" {\ndriver = "docker"\nconfig {\nimage = "app:1"\n}\n%s}\n'
 _GROUP = 'group "app" {\n%s}\n'
 _JOB = 'job "app" {\n%s}\n'
 _CONFIGURATION = 'data_dir = "/var/lib/nomadpy"\nbind_addr = "127.0.0.1"\n%s { enabled = true }\n'
+_FILE = Function("file", lambda path: f"the contents of {path}", (Parameter("path", STRING),))
 _FRAGMENT = re.compile(r"# In a (batch job|job|group|task)\n")
 
 
@@ -66,7 +68,7 @@ def complete_config(text: str) -> str:
 
 def check_job(text: str, name: str) -> None:
     if name.endswith(".hcl"):
-        raw = decode(parse_job(NamedText(name, text), library(str, bytes)), Job)
+        raw = decode(parse_job(NamedText(name, text), library(str, bytes, [_FILE])), Job)
         assert format_text(text) == text
     else:
         raw = parse(text, name=name)
