@@ -14,6 +14,7 @@ import contextlib
 import errno
 import os
 import stat
+import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -164,4 +165,19 @@ def _cover(path: str) -> None:
 def _release(path: str) -> None:
     while os.path.ismount(path):
         mounts.unmount_binds(path)
-    mounts.remove_mount_point(path)
+    try:
+        mounts.remove_mount_point(path)
+    except OSError as error:
+        below = os.path.realpath(path) + "/"
+        has_mounts = any(point.startswith(below) for point in mounts.mount_points())
+        if error.errno != errno.ENOTEMPTY or has_mounts:
+            raise
+        _set_aside(path)
+
+
+def _set_aside(path: str) -> None:
+    """Move away the files that a copy of the data directory has in place of the mounts. They go with the allocation."""
+    directory, name = os.path.split(path)
+    aside = tempfile.mkdtemp(prefix=f"{name}-copy-", dir=directory)
+    os.rename(path, aside)
+    log.warning("moved aside a copy of staged mounts", path=aside)
