@@ -93,6 +93,13 @@ def _drained_batch(diff):
     return is_drained and bool(diff.theirs) and diff.only_we_start
 
 
+@rule("A batch allocation fails")
+def _retried_elsewhere(diff):
+    is_retry = diff.sequence.job_type == "batch" and diff.is_caused_by("crash", "reschedule")
+    has_moved = len({event.node for event in diff.ours}) > 1
+    return is_retry and has_moved and diff.differs_only_in("node")
+
+
 @rule("A node becomes available during a `sysbatch` run")
 def _late_node(diff):
     launch = diff.instance.rpartition("/")[0]
