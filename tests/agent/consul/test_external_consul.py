@@ -1,5 +1,6 @@
 """A cluster with `consul.external`: against a mock with TLS and JWT login, and against a real Consul."""
 
+import contextlib
 import json
 import os
 import signal
@@ -127,7 +128,9 @@ def test_workloads_log_in_register_and_read_keys_and_are_cleaned_up_after_a_cras
     client.kill()
     cluster.any_api.delete("/v1/job/shop")
     for pid in processes_in({alloc["ID"]}):
-        os.kill(pid, signal.SIGKILL)
+        # The task's `cat` and `sleep` exit on their own.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
     foreign = {**registered, "Meta": {"nomadpy-node": "another node"}}
     consul.services["foreign"] = foreign
     client.start()
