@@ -25,6 +25,9 @@ BOUNDED = {
     "NodeRanking._log",
     "NodeView.log",
     "SimilarJobs._shapes",
+    # Only two intervals exist, with the metrics of whatever ran in them. A leaked series also stays in the registry.
+    "_Interval.counters",
+    "_Interval.timers",
 }
 """Each has a limit of its own, which this much work does not reach."""
 
