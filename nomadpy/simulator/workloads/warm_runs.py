@@ -90,7 +90,7 @@ class WarmRunWorkload(RunWorkload):
                     return f"run {run.id} has timed out, and its work goes on"
         for task_id, count in Counter(execution.process.config.id for execution in active).items():
             if count > CONCURRENCY:
-                return f"{task_id} works on {count} runs at once"
+                return f"{task_id} works on {count} runs concurrently"
         return super()._problem(snapshot, change)
 
     def _executions(self) -> list[Execution]:

@@ -123,7 +123,7 @@ class RunFollowing:
         instance, task = recorded
         offset = cursor.position.offset
         size = task.stdout_file.size if task.stdout_file else len(task.stdout.encode())
-        if cursor.source == instance.alloc_id != "":
+        if cursor.source and cursor.source == instance.alloc_id:
             is_same_as_log = not (task.restarts or task.stdout_problem or cursor.position.file)
             if not is_same_as_log or offset > size:
                 return await self._last_from_node(run, task, cursor)
