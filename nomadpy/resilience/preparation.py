@@ -17,6 +17,7 @@ from msgspec.structs import asdict, replace
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.faults.chaos.abort_conditions import Condition
 from nomadpy.faults.chaos.guardian import Fault
+from nomadpy.faults.chaos.invariant import Invariant
 from nomadpy.faults.chaos.ledger import MAX_RUNNING, WRITE, CommandLedger, command_failure
 from nomadpy.faults.chaos.objectives import Objective
 from nomadpy.faults.chaos.outcome import Criteria
@@ -66,6 +67,8 @@ BASELINE_S = 2.0
 SETTLE_S = 30.0
 TRAFFIC_TIMEOUT_S = 600.0
 _USUAL_RECOVERY_S = 5.0
+_BASELINE_PATIENCE_S = 10.0
+"""Short, because an invariant that fails before the first fault is usually mistyped."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,6 +89,7 @@ class Options:
     commands: Mapping[str, str] = field(default_factory=dict)
     write: str = ""
     verify: str = ""
+    invariant: str = ""
     faults: Mapping[str, Fault] = field(default_factory=dict)
     steps: Sequence[Step] = ()
     selected: Sequence[str] = ()
@@ -100,8 +104,8 @@ class Options:
     @property
     def shell_commands(self) -> dict[str, str]:
         """The user's shell commands, by the flag that sets each one."""
-        ledger = {"-write": self.write, "-verify": self.verify}
-        commands = {flag: line for flag, line in ledger.items() if not is_request(line)}
+        checks = {"-write": self.write, "-verify": self.verify, "-invariant": self.invariant}
+        commands = {flag: line for flag, line in checks.items() if not is_request(line)}
         commands["-traffic"] = self.traffic
         commands |= {f"-probe-command {name}": line for name, line in self.commands.items()}
         for name, fault in self.faults.items():
@@ -120,6 +124,7 @@ class Options:
             self,
             write=exported(self.write),
             verify=exported(self.verify),
+            invariant=exported(self.invariant),
             traffic=exported(self.traffic),
             commands={name: exported(line) for name, line in self.commands.items()},
             faults={
@@ -152,10 +157,7 @@ def plan_probes(options: Options, watched: DeployedApplication | None = None) ->
     if watched:
         for name in watched.health.observe(watched.services.client).unhealthy:
             del watched.services.by_name[name]
-    targets = [
-        replace(options.template, url=r.location, method=r.method, body=r.body)
-        for r in options.requests
-    ]
+    targets = [_target(request, options, None) for request in options.requests]
     return _checked(Plan(replace(_settings(options, targets, None, STEADY), application=watched)))
 
 
@@ -300,7 +302,7 @@ def _as_stored(spec: ServiceFaultSpec) -> StoredFault:
 def without_effects(settings: Settings) -> Settings:
     """Return the settings with only the probes that a dry run may send."""
     reads = (t for t in settings.targets if not t.command and t.method in ("GET", "HEAD"))
-    return replace(settings, targets=tuple(reads), ledger=None)
+    return replace(settings, targets=tuple(reads), ledger=None, invariant=None)
 
 
 async def check_baseline(settings: Settings) -> None:
@@ -331,6 +333,31 @@ async def check_baseline(settings: Settings) -> None:
             f"{problem} before any fault was injected. -write must store $CHAOS_ID, and -verify "
             "must print only the stored IDs, one per line"
         )
+    if invariant := settings.invariant:
+        patience_s = min(invariant.patience_s, _BASELINE_PATIENCE_S)
+        if violation := await invariant.lasting_violation(patience_s):
+            raise CliError(
+                f"The invariant failed before any fault was injected ({violation}). Fix -invariant, or repair the data."
+            )
+
+
+def _target(request: Request, options: Options, probes: Probes | None) -> Target:
+    if probes:
+        return probes.target(request)
+    return replace(options.template, url=request.location, method=request.method, body=request.body)
+
+
+def _invariant(options: Options, probes: Probes | None) -> Invariant:
+    request = None
+    if is_request(options.invariant):
+        target = _target(parse_request(options.invariant), options, probes)
+        # -expect may accept errors, which here are violations.
+        request = functools.partial(ledger_request, replace(target, statuses=frozenset()))
+    return Invariant(
+        request or options.invariant,
+        timeout_s=options.template.timeout_s,
+        patience_s=options.verify_timeout_s,
+    )
 
 
 def _settings(
@@ -352,7 +379,7 @@ def _settings(
         )
     services = {name: target.service for name, target in targets.items()}
     write, verify = (
-        probes.target(parse_request(text)) if probes and is_request(text) else None
+        _target(parse_request(text), options, probes) if is_request(text) else None
         for text in (options.write, options.verify)
     )
     ledger = CommandLedger(
@@ -372,6 +399,7 @@ def _settings(
         targets=tuple(targets.values()),
         rate=options.rate,
         ledger=ledger if options.write else None,
+        invariant=_invariant(options, probes) if options.invariant else None,
         time_limit_s=options.time_limit_s,
         recovery_timeout_s=options.recovery_timeout_s,
         faults=options.faults,

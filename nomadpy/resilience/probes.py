@@ -33,6 +33,7 @@ from nomadpy.stacks.reporting.url_checks import find_entrances, is_local, is_loo
 MAX_REQUEST = 100_000
 _REQUEST = re.compile(r"(GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) +(\S+)(?: +(.*))?", re.DOTALL)
 _PATH = re.compile(r"([\w-]*)(/\S*)", re.ASCII)
+_URL = re.compile(r"https?://\S*", re.IGNORECASE)
 _CONNECT_S = 3.0
 
 
@@ -63,9 +64,11 @@ def parse_request(text: str) -> Request:
 
 
 def is_request(text: str) -> bool:
-    """Whether -write or -verify is `METHOD [SERVICE]/PATH`, and not a shell command."""
-    match = _REQUEST.fullmatch(text.strip())
-    return bool(match and _PATH.fullmatch(match[2]))
+    """Whether -write, -verify or -invariant is a URL or `METHOD TARGET [BODY]`, and not a shell command."""
+    text = text.removeprefix("\ufeff").strip()
+    if match := _REQUEST.fullmatch(text):
+        return bool(_PATH.fullmatch(match[2]) or _URL.fullmatch(match[2]))
+    return bool(_URL.fullmatch(text))
 
 
 def trusted_cas(settings: Settings) -> ssl.SSLContext:

@@ -18,8 +18,8 @@ _LISTS = (
     "abort-if", "allow-outside", "cookie", "expect-body", "fault", "header", "probe", "probe-command", "require",
 )  # fmt: skip
 _TEXTS = (
-    "expect", "rate", "recovery-timeout", "schedule", "settle", "time-limit", "timeout", "traffic", "verify",
-    "verify-timeout", "write",
+    "expect", "invariant", "rate", "recovery-timeout", "schedule", "settle", "time-limit", "timeout", "traffic",
+    "verify", "verify-timeout", "write",
 )  # fmt: skip
 
 

@@ -95,8 +95,14 @@ NO_VERDICT = 3
             "command",
         ),
         text(
+            "invariant",
+            "A shell command that exits with 0, or a URL or request such as 'GET /audit' that succeeds, if your "
+            "data is consistent. It is checked before the first fault, after each recovery and at the end.",
+            "command",
+        ),
+        text(
             "verify-timeout",
-            "How long to repeat -verify while it fails or writes are missing. Defaults to 2m.",
+            "How long to repeat -verify or -invariant while it fails or writes are missing. Defaults to 2m.",
             "duration",
         ),
         text(

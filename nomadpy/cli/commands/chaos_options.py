@@ -45,7 +45,7 @@ def tests_application(call: Call) -> bool:
         or options.text("traffic")
         or options.given.keys().isdisjoint(("probe", "probe-command", "write", "verify"))
         or any(request.is_path for request in _requests(call))
-        or any(is_request(options.text(flag)) for flag in ("write", "verify"))
+        or any(request.is_path for request in _check_requests(call))
         or service_faults(call)
     )
 
@@ -82,10 +82,12 @@ def options_of(call: Call) -> Options:
         raise UsageError("-stale requires -workload")
     write, verify = options.text("write"), options.text("verify")
     needs_ledger = not (is_application or options.many("probe") or options.many("probe-command"))
-    if (needs_ledger or write or verify or options.text("verify-timeout")) and not (
-        write and verify
-    ):
+    invariant = _command(call, "invariant")
+    if (needs_ledger or write or verify) and not (write and verify):
         raise UsageError("-write and -verify must be used together")
+    if options.text("verify-timeout") and not (verify or invariant):
+        raise UsageError("-verify-timeout requires -write and -verify, or -invariant")
+    _check_requests(call)
     if max(len(write), len(verify)) > MAX_COMMAND:
         raise UsageError(f"-write and -verify are limited to {MAX_COMMAND} characters")
     if is_request(write) and "$CHAOS_ID" not in write:
@@ -108,6 +110,7 @@ def options_of(call: Call) -> Options:
         commands=_by_name("probe-command", options.many("probe-command")),
         write=write,
         verify=verify,
+        invariant=invariant,
         faults=faults,
         steps=steps,
         selected=options.many("fault"),
@@ -115,7 +118,7 @@ def options_of(call: Call) -> Options:
         conditions=conditions,
         objectives=objectives,
         settle_s=_seconds(call, "settle", SETTLE_S),
-        traffic=_traffic(call),
+        traffic=_command(call, "traffic"),
         expected=list(map(_expected_body, options.many("expect-body"))),
     )
 
@@ -164,11 +167,20 @@ def _expected_body(value: str) -> tuple[str, str]:
     return path, text
 
 
-def _traffic(call: Call) -> str:
-    command = call.options.text("traffic").strip()
-    if "traffic" in call.options.given and not 0 < len(command) <= MAX_COMMAND:
-        raise UsageError(f"-traffic must be a shell command of up to {MAX_COMMAND} characters")
+def _command(call: Call, flag: str) -> str:
+    command = call.options.text(flag).strip()
+    if flag in call.options.given and not 0 < len(command) <= MAX_COMMAND:
+        raise UsageError(f"-{flag} must be a shell command of up to {MAX_COMMAND} characters")
     return command
+
+
+def _check_requests(call: Call) -> list[Request]:
+    """Return those of -write, -verify and -invariant that are requests."""
+    texts = map(call.options.text, ("write", "verify", "invariant"))
+    try:
+        return [parse_request(text) for text in texts if is_request(text)]
+    except ValueError as error:
+        raise UsageError(str(error)) from error
 
 
 def _requests(call: Call) -> list[Request]:

@@ -213,7 +213,10 @@ def _touched_by_nodes(
 def _try_reads(settings: Settings) -> None:
     reads = without_effects(settings)
     asyncio.run(check_baseline(reads))
-    if untried := [name for name in settings.probes if name not in reads.probes]:
+    untried = [name for name in settings.probes if name not in reads.probes]
+    if settings.invariant:
+        untried.append("-invariant")
+    if untried:
         warn(f"Not tried in a dry run, because they may change data: {', '.join(untried)}")
 
 

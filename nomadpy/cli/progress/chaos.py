@@ -43,6 +43,8 @@ def show_plan(plan: Plan) -> None:
         say(each_line(f"  {probe}" for probe in paced))
     if TRAFFIC in settings.probes:
         say("\nThe -traffic command runs repeatedly, one copy at a time.")
+    if settings.invariant:
+        say("\nThe invariant is checked after each recovery.")
     length = (
         f"{plan.estimate_s / 60:.0f} minutes"
         if plan.estimate_s > 90

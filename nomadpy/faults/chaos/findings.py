@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple, get_args
 import msgspec
 
 from nomadpy.faults.chaos.coverage import Coverage, call_paths
+from nomadpy.faults.chaos.invariant import INVARIANT
 from nomadpy.faults.chaos.ledger import WRITE
 from nomadpy.faults.chaos.objectives import duration_text
 from nomadpy.faults.chaos.outcome import FINISHED, Outcome, Subject
@@ -123,6 +124,7 @@ class _Evidence:
         findings = [
             *self._findings(),
             *(self._writes(ledger, bad_writes) if ledger and bad_writes else ()),
+            *self._invariant(),
         ]
         if all(finding.grade == "passed" for finding in findings):
             findings += list(self._unreached()) or self._unchecked_writes()
@@ -239,8 +241,8 @@ class _Evidence:
 
     def _unchecked_writes(self) -> list[_Finding]:
         """A power cut differs from a kill only in the writes that it loses."""
-        has_ledger = any(check.checker == "ledger" for check in self._outcome.checks)
-        if self._subject.kind != "power-cut" or has_ledger:
+        is_checked = any(check.checker in ("ledger", INVARIANT) for check in self._outcome.checks)
+        if self._subject.kind != "power-cut" or is_checked:
             return []
         return [_Finding("warning", "lost writes were not checked. Add -write and -verify")]
 
@@ -461,6 +463,14 @@ class _Evidence:
         elif min(tail) in own:
             text = f"none of the last {len(tail)} acknowledged writes was stored, so a worker seems not to have come back"
             yield _Finding("failed", text)
+
+    def _invariant(self) -> Iterator[_Finding]:
+        for check in self._outcome.checks:
+            if check.checker == INVARIANT and self._strike.begin_ns in check.moments:
+                text = f"afterward, {check.summary}"
+                if len(check.moments) > 1:
+                    text += ". To tell which fault broke it, run each one alone"
+                yield _Finding("failed", text, self._subject.caller)
 
     def _objectives(self) -> Iterator[_Finding]:
         for objective in self._outcome.criteria.objectives:

@@ -27,8 +27,12 @@ Request = Callable[[str, int], Awaitable[tuple[str, bytes]]]
 """Takes the value of $CHAOS_ID and how many bytes of the response to keep. Returns why it failed, or "", and those bytes."""
 
 
-class _CommandError(Exception):
+class CommandError(Exception):
     """The message never quotes the command or its output, which may contain passwords."""
+
+    def __init__(self, message: str, output: bytes = b"") -> None:
+        super().__init__(message)
+        self.output = output
 
 
 class CommandLedger:
@@ -58,7 +62,7 @@ class CommandLedger:
                 while write_id not in await self._read(quiet=False):
                     problem = f"did not print the ID that -write stored ({write_id})"
                     await asyncio.sleep(_RETRY_S)
-        except _CommandError as cause:
+        except CommandError as cause:
             return f"The -verify command failed ({cause})"
         except TimeoutError:
             return f"The -verify command {problem}"
@@ -69,8 +73,10 @@ class CommandLedger:
         write_id = next(self._ids)
         try:
             async with asyncio.timeout(self._timeout_s):
-                await _run(self._write, {"CHAOS_ID": str(write_id)}, quiet=quiet, capture=False)
-        except (_CommandError, TimeoutError) as cause:
+                await run_command(
+                    self._write, {"CHAOS_ID": str(write_id)}, quiet=quiet, capture=False
+                )
+        except (CommandError, TimeoutError) as cause:
             return write_id, str(cause) or "timeout"
         return write_id, ""
 
@@ -87,7 +93,7 @@ class CommandLedger:
                 while True:
                     try:
                         stored = await self._read(quiet=True)
-                    except _CommandError as error:
+                    except CommandError as error:
                         reason, result = str(error), None
                     else:
                         result, ids = check_ledger(writes, stored), set(stored)
@@ -117,11 +123,11 @@ class CommandLedger:
         return msgspec.structs.replace(result, facts=facts)
 
     async def _read(self, *, quiet: bool) -> list[int]:
-        output = await _run(self._verify, {}, quiet=quiet, capture=True)
+        output = await run_command(self._verify, {}, quiet=quiet, capture=True)
         lines = [line.strip() for line in output.decode("utf-8-sig", "replace").splitlines()]
         for number, line in enumerate(lines, 1):
             if line and not (line.isdecimal() and len(line) <= _MAX_ID_DIGITS):
-                raise _CommandError(f"line {number} of its output is not an ID")
+                raise CommandError(f"line {number} of its output is not an ID")
         return [int(line) for line in lines if line]
 
 
@@ -129,35 +135,44 @@ async def command_failure(command: str, timeout_s: float, *, quiet: bool = True)
     """Run a shell command. Return why it failed, or ""."""
     try:
         async with asyncio.timeout(timeout_s):
-            await _run(command, {}, quiet=quiet, capture=False)
-    except (_CommandError, TimeoutError) as cause:
+            await run_command(command, {}, quiet=quiet, capture=False)
+    except (CommandError, TimeoutError) as cause:
         return str(cause) or "timeout"
     return ""
 
 
-async def _run(command: str | Request, env: dict[str, str], *, quiet: bool, capture: bool) -> bytes:
+async def run_command(
+    command: str | Request,
+    env: dict[str, str],
+    *,
+    quiet: bool,
+    capture: bool,
+    with_stderr: bool = False,
+) -> bytes:
+    """Run a shell command or send a request, and return its output if `capture` is set. Raises CommandError."""
     if not isinstance(command, str):
         failure, body = await command(env.get("CHAOS_ID", ""), _MAX_OUTPUT_BYTES if capture else 0)
         if failure:
-            raise _CommandError(failure)
+            raise CommandError(failure, body)
         return body
+    stderr = subprocess.DEVNULL if quiet else None
     try:
         process = await asyncio.create_subprocess_shell(
             command,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE if capture else subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL if quiet else None,
+            stderr=subprocess.STDOUT if with_stderr else stderr,
             env=os.environ | env,
             start_new_session=True,
         )
     except OSError as error:
-        raise _CommandError(f"not started: {error.strerror}") from error
+        raise CommandError(f"not started: {error.strerror}") from error
     output = bytearray()
     try:
         while process.stdout and (chunk := await process.stdout.read(1 << 16)):
             output += chunk
             if len(output) > _MAX_OUTPUT_BYTES:
-                raise _CommandError(f"its output exceeds {_MAX_OUTPUT_BYTES >> 20} MiB")
+                raise CommandError(f"its output exceeds {_MAX_OUTPUT_BYTES >> 20} MiB")
         code = await process.wait()
     except BaseException:
         with contextlib.suppress(OSError):
@@ -167,5 +182,5 @@ async def _run(command: str | Request, env: dict[str, str], *, quiet: bool, capt
                 await process.communicate()
         raise
     if code:
-        raise _CommandError(f"exit code {code}")
+        raise CommandError(f"exit code {code}", bytes(output))
     return bytes(output)

@@ -213,6 +213,8 @@ class Prober:
         self._count = 0
         self.unsent_ns: list[int] = []
         self._pending: dict[int, tuple[str, int]] = {}
+        self.is_paused = False
+        """While this is set, the requests that are due are skipped."""
 
     def pending(self, probe: str) -> int:
         """Return the number of a probe's unfinished requests. Any thread may call this."""
@@ -245,7 +247,8 @@ class Prober:
 
         async def repeat() -> None:
             while True:
-                await self._send_and_record(TRAFFIC, send, self._clock.monotonic())
+                if not self.is_paused:
+                    await self._send_and_record(TRAFFIC, send, self._clock.monotonic())
                 await asyncio.sleep(1 / rate)
 
         async with asyncio.TaskGroup() as tasks:
@@ -267,7 +270,8 @@ class Prober:
                     self.unsent_ns.append(self._ns(due))
                     number += 1
                     continue
-                tasks.create_task(self._send_and_record(name, send, due), name="request")
+                if not self.is_paused:
+                    tasks.create_task(self._send_and_record(name, send, due), name="request")
                 number += 1
                 if wait <= 0:
                     # Behind schedule: yield, so that due requests start and a stop is noticed.

@@ -7,7 +7,7 @@ import functools
 import itertools
 import signal
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
@@ -18,6 +18,7 @@ from nomadpy.faults.chaos.consistency import Consistency
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.guardian import Fault, FaultEvent
 from nomadpy.faults.chaos.guardian_client import GuardianClient
+from nomadpy.faults.chaos.invariant import INVARIANT, Invariant
 from nomadpy.faults.chaos.ledger import WRITE, CommandLedger
 from nomadpy.faults.chaos.outcome import (
     FINISHED,
@@ -48,6 +49,7 @@ _REPORT_DELAY_NS = 1_500_000_000
 _MAX_THREADS = 128
 _REPAIR_S = 60.0
 """The least time that replaced services get to start."""
+_HELD = Result(checker=INVARIANT, valid=True, summary="the invariant held at every check")
 
 
 class Application(Protocol):
@@ -88,6 +90,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     criteria: Criteria = Criteria()
     settle_s: float = 0.0
     repair: Callable[[Sequence[str], threading.Event], str] | None = None
+    invariant: Invariant | None = None
 
     @property
     def probes(self) -> list[str]:
@@ -121,6 +124,21 @@ async def not_answering(targets: Sequence[Target]) -> str:
     return ""
 
 
+async def _try_invariant(invariant: Invariant) -> Result:
+    """Check an application that may still be down, which would fail any invariant."""
+    if violation := await invariant.violation():
+        summary = f"the invariant failed ({violation}), but the application had not recovered"
+        return Result(checker=INVARIANT, valid=None, summary=summary)
+    return _HELD
+
+
+def _with_check(outcome: Outcome, result: Result | None) -> Outcome:
+    """Add a check's result, which is None if it was interrupted."""
+    if result is None:
+        return msgspec.structs.replace(outcome, interrupted=True)
+    return msgspec.structs.replace(outcome, checks=[*outcome.checks, result])
+
+
 class ChaosRun:
     """Executes one run, and calls `say` with a line for each fault event."""
 
@@ -148,6 +166,11 @@ class ChaosRun:
         self._outages: list[Outage] = []
         self._task_changes: list[TaskChange] = []
         self._logs: dict[int, list[str]] = {}
+        self._is_broken = False
+        """Whether the last wait for a recovery failed."""
+        self._held_ns = 0
+        """When the invariant last held."""
+        self._invariant_result: Result | None = None
 
     def progress(self, count: int) -> Progress:
         """Return the state, with up to `count` requests per probe. Any thread may call this."""
@@ -169,6 +192,7 @@ class ChaosRun:
         self._catch_signals()
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_MAX_THREADS))
         outcome = await self._verify(await self._run_with_workload())
+        outcome = await self._with_invariant(outcome)
         if self._settings.application and not self._interrupted:
             await asyncio.to_thread(self._collect_logs, outcome)
         return msgspec.structs.replace(outcome, logs=self._logs)
@@ -178,13 +202,61 @@ class ChaosRun:
             return outcome
         self._activity = "verifying the writes"
         self._report(f"{self._now()}  {self._activity}")
+        result = await self._unless_interrupted(self._check(self._settings.ledger, outcome))
+        return _with_check(outcome, result)
+
+    async def _unless_interrupted(self, checking: Coroutine[None, None, Result]) -> Result | None:
         async with asyncio.TaskGroup() as tasks:
-            check = tasks.create_task(self._check(self._settings.ledger, outcome), name="verify")
+            check = tasks.create_task(checking, name="verify")
             while not (check.done() or self._interrupted):
                 await asyncio.wait([check], timeout=JUDGED_EVERY_S)
             if check.cancel():
-                return msgspec.structs.replace(outcome, interrupted=True)
-        return msgspec.structs.replace(outcome, checks=[*outcome.checks, check.result()])
+                return None
+        return check.result()
+
+    async def _with_invariant(self, outcome: Outcome) -> Outcome:
+        """Add the violation that stopped the run, or else the result of a final check."""
+        invariant, result = self._settings.invariant, self._invariant_result
+        if result is not None and result.valid is False:
+            return _with_check(outcome, result)
+        if invariant is None or self._interrupted:
+            return outcome
+        if self._is_broken or self._abort_reason or any(strike.stuck for strike in self._past):
+            return _with_check(outcome, await self._unless_interrupted(_try_invariant(invariant)))
+        result = await self._unless_interrupted(self._check_invariant(invariant))
+        return _with_check(outcome, result)
+
+    async def _invariant_holds(self) -> bool:
+        """Check between faults. A violation ends the run, because its damage would hide that of later faults."""
+        if (invariant := self._settings.invariant) is None:
+            return True
+        result = await self._unless_interrupted(self._check_invariant(invariant, is_probing=True))
+        self._invariant_result = result
+        return result is not None and bool(result.valid)
+
+    async def _check_invariant(self, invariant: Invariant, *, is_probing: bool = False) -> Result:
+        """A violation's `moments` are the starts of the faults since the invariant last held."""
+        self._activity = "checking the invariant"
+        if violation := await invariant.violation():
+            self._report(
+                f"{self._now()}  waiting up to {invariant.patience_s:g}s for the invariant: {violation}"
+            )
+            # Under constant load, some request is always half done.
+            self._prober.is_paused = True
+            while is_probing and any(map(self._prober.pending, self._by_probe)):
+                if not await self._pause():
+                    break
+            violation = await invariant.lasting_violation()
+            self._prober.is_paused = False
+        if not violation:
+            self._held_ns = self._now_ns()
+            return _HELD
+        return Result(
+            checker=INVARIANT,
+            valid=False,
+            summary=f"the invariant failed ({violation})",
+            moments=[strike.begin_ns for strike in self._past if strike.begin_ns >= self._held_ns],
+        )
 
     async def _check(self, ledger: CommandLedger, outcome: Outcome) -> Result:
         result = await ledger.check(outcome.calls)
@@ -271,9 +343,10 @@ class ChaosRun:
         for steps in self._settings.rounds:
             if not await self._can_continue():
                 return
-            await self._run_steps(guardian, steps, self._now_ns() / 1e9)
+            if not await self._run_steps(guardian, steps, self._now_ns() / 1e9):
+                return
         if self._past:
-            await self._await_recovery(is_final=True)
+            self._is_broken = not await self._await_recovery(is_final=True)
 
     async def _can_continue(self) -> bool:
         """Wait for recovery. Further faults would prove nothing about an application that is already broken."""
@@ -285,6 +358,9 @@ class ChaosRun:
             if has_recovered:
                 await asyncio.to_thread(self._collect_logs, self._outcome(self._recovered_ns))
             elif not await self._repair():
+                self._is_broken = True
+                return False
+            if not await self._invariant_holds():
                 return False
         self._recovered_ns = self._now_ns()
         return True
@@ -331,9 +407,10 @@ class ChaosRun:
     ) -> bool:
         """Start each fault on time, and wait until all have ended. Return whether all were started.
 
-        A fault that overruns postpones the later ones. With service faults, so does a recovery that outlasts a pause.
+        A fault that overruns postpones the later ones. With service faults or an invariant, so does a recovery that outlasts a pause.
         """
         application, loop = self._settings.application, asyncio.get_running_loop()
+        waits_for_recovery = bool(self._settings.criteria.subjects or self._settings.invariant)
 
         def report(event: FaultEvent) -> None:
             loop.call_soon_threadsafe(self._on_fault_event, event)
@@ -342,7 +419,7 @@ class ChaosRun:
             try:
                 for index, step in enumerate(steps):
                     is_concurrent = any(step.start_s < s.end_s + PAUSE_S for s in steps[:index])
-                    if index and self._settings.criteria.subjects and not is_concurrent:
+                    if index and waits_for_recovery and not is_concurrent:
                         if not await self._can_continue():
                             return False
                         offset_s = max(offset_s, self._now_ns() / 1e9 - step.start_s)

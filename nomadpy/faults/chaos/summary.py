@@ -12,6 +12,7 @@ import msgspec
 
 from nomadpy.faults.chaos.coverage import Coverage
 from nomadpy.faults.chaos.findings import FaultResult, assess
+from nomadpy.faults.chaos.invariant import INVARIANT
 from nomadpy.faults.chaos.outcome import FINISHED, Outcome
 from nomadpy.faults.chaos.verdict import Row
 
@@ -47,7 +48,7 @@ def _verdict(outcome: Outcome, results: Sequence[FaultResult]) -> tuple[int, str
 
     subject = "application" if outcome.criteria.subjects else "service"
     if refuted := [check for check in outcome.checks if check.valid is False]:
-        subject = "application" if refuted[0].checker == "ledger" else "cluster"
+        subject = "application" if refuted[0].checker in ("ledger", INVARIANT) else "cluster"
         return UNWELL, f"The {subject} was not consistent: {refuted[0].summary}."
     if outcome.interrupted:
         return NO_VERDICT, "Interrupted."
@@ -81,14 +82,16 @@ def _verdict(outcome: Outcome, results: Sequence[FaultResult]) -> tuple[int, str
         return UNWELL, f"The {subject} did not recover within -recovery-timeout."
     if undecided := [check.summary for check in outcome.checks if check.valid is None]:
         return NO_VERDICT, f"The consistency check was inconclusive: {undecided[0]}."
+    # An invariant holds on an idle application too, so it does not show that anything was tested.
+    has_workload = any(check.checker != INVARIANT for check in outcome.checks)
     if not results:
-        if outcome.checks:
+        if has_workload:
             return 0, "No faults were injected."
         return NOT_INJECTED, "No faults were injected, so nothing was tested."
     tested = grades["passed"] + grades["warning"]
     if grades["not tested"] and not (outcome.criteria.is_survey and tested):
         return NOT_INJECTED, f"Not tested: {names('not tested')}. Add a probe that uses the target."
-    if not (tested or outcome.checks or outcome.criteria.objectives):
+    if not (tested or has_workload or outcome.criteria.objectives):
         advice = "If requests are not meant to notice, add -require 'errors = 0'."
         return NOT_INJECTED, f"No effect of {names('unverified')} was observed. {advice}"
     sentences = []
