@@ -98,6 +98,8 @@ class TaskRunner:
         self._config: TaskConfig | None = None
         # Whether the driver is downloading something, such as an image.
         self.is_fetching = False
+        # The task does not start until all of these are set.
+        self.start_holds: list[asyncio.Event] = []
         # A task lost while the agent was down may have been rescheduled, so wait for the servers before restarting it.
         self._needs_server_contact = record is not None
         self._is_restored = record is not None
@@ -429,6 +431,9 @@ class TaskRunner:
 
     async def _prepare(self) -> None:
         await self._pause_if_departing()
+        while self.start_holds:
+            await self.start_holds[0].wait()
+            self.start_holds.pop(0)
         try:
             if self._needs_server_contact:
                 await self._context.contacted.wait()

@@ -1,4 +1,4 @@
-"""Keep a preview's volume on an ext4 image of its own, so that a power cut can discard its unsynced writes.
+"""Keep a preview's volume on an ext4 image of its own, so that a fault can fill it or discard its unsynced writes.
 
 Tasks see only a directory inside the file system, and never the image that the kernel parses.
 """
@@ -10,12 +10,14 @@ import contextlib
 import fcntl
 import os
 import struct
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 from nomadpy.runtime import libc, programs
 
 SIZE_BYTES = 10 << 30
+_BLOCK_BYTES = 1024
+"""The smallest size, because a full disk still accepts appends until a file's last block is used up."""
 _DATA = ("preview-disk", "data")
 _EXT4_IOC_SHUTDOWN = 0x8004587D
 _NO_LOG_FLUSH = struct.pack("I", 2)
@@ -61,7 +63,8 @@ class PreviewDisk:
         partial.touch(mode=0o600)
         os.truncate(partial, SIZE_BYTES)
         options = "lazy_itable_init=1,lazy_journal_init=1"
-        programs.run(["mkfs.ext4", "-qF", "-m0", "-E", options, str(partial)], _COMMAND_S)
+        command = ["mkfs.ext4", "-qF", "-m0", f"-b{_BLOCK_BYTES}", "-E", options, str(partial)]
+        programs.run(command, _COMMAND_S)
         partial.rename(self._image)
 
     def power_on(self) -> None:
@@ -89,19 +92,29 @@ class PreviewDisk:
             libc.umount(str(self._mount_point), libc.MNT_DETACH)
         self._cut_marker.unlink(missing_ok=True)
 
-    def _shut_down(self) -> None:
+    def sync(self) -> None:
+        """Write everything to the image, where it survives a power cut."""
+        with self.root() as descriptor:
+            libc.syncfs(descriptor)
+
+    @contextlib.contextmanager
+    def root(self) -> Iterator[int]:
+        """Open the file system's root directory, and prove that it is the image's and not the host's."""
         descriptor = os.open(self._mount_point, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
-            # The ioctl stops a whole file system, so prove that this one is the image.
             device = os.fstat(descriptor).st_dev
             backing = Path(
                 f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file"
             )
             if not (backing.exists() and self._image.samefile(backing.read_text().rstrip("\n"))):
                 raise OSError(f"{self._mount_point} is not a mount of the preview's disk image")
-            fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _NO_LOG_FLUSH)
+            yield descriptor
         finally:
             os.close(descriptor)
+
+    def _shut_down(self) -> None:
+        with self.root() as descriptor:
+            fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _NO_LOG_FLUSH)
 
 
 async def wait_for_power(path: str) -> None:

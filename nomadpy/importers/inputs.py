@@ -34,6 +34,7 @@ class Sandbox:
     jobs: list[str] = field(default_factory=list)
     is_open: bool = False
     cuts_power: bool = False
+    fills_disks: bool = False
     trusts_commands: bool = False
     host_names: set[str] = field(default_factory=set)
     ports: dict[int, int] = field(default_factory=dict)

@@ -17,9 +17,17 @@ KILL_TASK = "kill-task"
 NODE_FAULTS_SETTING = "chaos.node_faults"
 SERVICE_FAULTS_FORMAT = 13
 EXTENDED_FAULTS_FORMAT = 14
+TARGETED_FAULTS_FORMAT = 15
 POWER_CUT = "power-cut"
-INSTANT_KINDS = ("kill", POWER_CUT)
-"""The service faults without a duration."""
+VOLUME_FULL = "volume-full"
+SYNC = "sync"
+CUT_TO = "cut-to"
+CUT_FROM = "cut-from"
+KILLING_KINDS = ("kill", POWER_CUT)
+INSTANT_KINDS = (*KILLING_KINDS, SYNC)
+"""The service faults without a duration, unless they have StaysDown."""
+DISK_KINDS = (POWER_CUT, VOLUME_FULL, SYNC)
+"""The service faults that need a preview's disks."""
 SPLIT = "split"
 SERVICE_START_S = 12.0
 """The timeout for a node to start or undo a service fault."""
@@ -63,6 +71,10 @@ SERVICE_KINDS = {
     "dns": Kind("network", unit="lookups rejected"),
     POWER_CUT: Kind("task", unit="volumes cut off"),
     SPLIT: Kind("network", unit="packets dropped"),
+    CUT_TO: Kind("network", unit="packets dropped"),
+    CUT_FROM: Kind("network", unit="packets dropped"),
+    VOLUME_FULL: Kind("disk", unit="volumes filled"),
+    SYNC: Kind("disk", unit="volumes synced"),
 }
 
 
@@ -76,6 +88,12 @@ def parse_endpoint(text: str) -> tuple[str, int] | None:
         return str(ipaddress.ip_address(host)), int(match[2])
     is_name = re.fullmatch(r"([\w-]{1,63}\.)*[a-z][\w-]{0,62}", match[1])
     return (host, int(match[2])) if is_name else None
+
+
+def split_port(text: str) -> tuple[str, int]:
+    """Split JOB:PORT. Return the whole text and 0 if it does not end in a valid port."""
+    match = re.fullmatch(r"(.+):([1-9][0-9]{0,4})", text)
+    return (match[1], int(match[2])) if match and int(match[2]) < 65536 else (text, 0)
 
 
 def parse_groups(text: str) -> list[list[tuple[str, str]]]:
@@ -128,19 +146,27 @@ class FaultList(Wire, frozen=True, kw_only=True):
     servers: dict[str, str]
 
 
-class ServiceFaultSpec(Wire, frozen=True, kw_only=True):
+class ServiceFaultSpec(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A fault to inject into a job.
 
     Replica, an index or an allocation ID, limits it to one replica. Caller, a job ID, limits it to that job's link to Job.
     With a Caller, Job can be the HOST:PORT of an outside dependency. For a split, Job lists the groups, as in web+db#0/db#1.
+    JOB:PORT limits a network fault to the port on which the job's tasks listen. StaysDown keeps killed tasks from restarting
+    for the Duration.
     """
 
-    fault: str = ""
-    job: str = ""
-    amount: str = ""
-    replica: str = ""
-    caller: str = ""
-    duration: Duration = 0
+    fault: str = always(lambda: "")
+    job: str = always(lambda: "")
+    amount: str = always(lambda: "")
+    replica: str = always(lambda: "")
+    caller: str = always(lambda: "")
+    duration: Duration = always(lambda: 0)
+    stays_down: bool = False
+
+    @property
+    def is_instant(self) -> bool:
+        """Whether the fault ends as soon as it has started."""
+        return self.fault in INSTANT_KINDS and not self.stays_down
 
     @property
     def injected_job(self) -> str:
@@ -158,20 +184,32 @@ class ServiceFaultSpec(Wire, frozen=True, kw_only=True):
     def target(self) -> str:
         """The target as commands spell it."""
         caller = f"{self.caller}/" if self.caller else ""
-        return caller + self.job + (f"#{self.replica}" if self.replica else "")
+        return caller + self._job_text + (f"#{self.replica}" if self.replica else "")
+
+    @property
+    def _job_text(self) -> str:
+        return self.job
 
 
-class ServiceFault(ServiceFaultSpec, frozen=True, kw_only=True):
-    """A fault on a job. Times are Unix nanoseconds. Errors explains where it was not in effect for its whole duration."""
+class ServiceFault(ServiceFaultSpec, frozen=True, kw_only=True, omit_defaults=True):
+    """A fault on a job. Times are Unix nanoseconds. Errors explains where it was not in effect for its whole duration.
 
-    id: str = ""
-    namespace: str = ""
-    start_time: int = 0
-    end_time: int = 0
-    ended: bool = False
-    allocations: tuple[str, ...] = ()
-    effect: FaultEffect = FaultEffect()
-    errors: tuple[str, ...] = ()
+    A request's JOB:PORT is reported as Job and Port.
+    """
+
+    id: str = always(lambda: "")
+    namespace: str = always(lambda: "")
+    start_time: int = always(lambda: 0)
+    end_time: int = always(lambda: 0)
+    ended: bool = always(lambda: False)
+    allocations: tuple[str, ...] = always(lambda: ())
+    effect: FaultEffect = always(FaultEffect)
+    errors: tuple[str, ...] = always(lambda: ())
+    port: int = 0
+
+    @property
+    def _job_text(self) -> str:
+        return f"{self.job}:{self.port}" if self.port else self.job
 
 
 class FaultMember(Wire, frozen=True, kw_only=True):
@@ -206,6 +244,13 @@ class StoredFault(Wire, frozen=True, kw_only=True, omit_defaults=True):
     def is_extended(self) -> bool:
         """Whether the fault needs EXTENDED_FAULTS_FORMAT, and nodes with the matching feature."""
         return bool(self.outside or self.groups) or self.status.fault == POWER_CUT
+
+    @property
+    def is_targeted(self) -> bool:
+        """Whether the fault needs TARGETED_FAULTS_FORMAT, and nodes with the matching feature."""
+        fault = self.status
+        is_new_kind = fault.fault in (CUT_TO, CUT_FROM, VOLUME_FULL, SYNC)
+        return is_new_kind or fault.stays_down or bool(fault.port)
 
     @property
     def key(self) -> FaultKey:

@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from nomadpy.api_client import faults
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.faults.chaos.guardian import FaultEvent
 from nomadpy.faults.chaos.outcome import Observation
+from nomadpy.faults.schedule import Step
 from nomadpy.models.allocations.allocation import AllocationListStub
-from nomadpy.models.faults import FaultEffect
+from nomadpy.models.faults import KILLING_KINDS, POWER_CUT, SYNC, FaultEffect, ServiceFaultSpec
 from nomadpy.models.jobs.request_grace import before_signal_ns
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.resilience.health import HealthWatch
@@ -47,6 +48,8 @@ class DeployedApplication:
         self._log_tail, self._recovery_timeout_s = log_tail, recovery_timeout_s
         self._observer = Client(services.client.settings, answer_s=_READ_S)
         self._renewal_s = float("inf")
+        self._lasting: set[tuple[str, float]] = set()
+        """The names and lengths of the steps whose killed tasks stay down."""
 
     def check(self, name: str, for_s: float) -> None:
         """Raise CliError if a fault would be rejected."""
@@ -55,6 +58,30 @@ class DeployedApplication:
         faults.check(
             self.services.client, replace(spec, fault="kill") if spec.fault == DEPLOY else spec
         )
+
+    def honor_durations(self, steps: Sequence[Step]) -> list[str]:
+        """Keep tasks down for the durations in a schedule. Return notes about those that are ignored. Raises CliError."""
+        notes: list[str] = []
+        for step in steps:
+            fault, for_s = self.faults.get(step.nemesis), step.end_s - step.start_s
+            if fault is None or step.length != "given":
+                continue
+            if fault.spec.fault == DEPLOY:
+                notes.append(f"{step.nemesis} ignores its duration, and lasts until it is done.")
+            elif fault.spec.fault in KILLING_KINDS:
+                spec = replace(fault.spec, duration=round(for_s * SECOND))
+                if faults.held_down(self.services.client, spec, notes.append).stays_down:
+                    self._lasting.add((step.nemesis, for_s))
+        return list(dict.fromkeys(notes))
+
+    def sync_volumes(self) -> None:
+        """Make a preview's own setup durable, as it long since is in production, so that a power cut tests only the run's writes."""
+        client = self.services.client
+        for job_id in {f.spec.job for f in self.faults.values() if f.spec.fault == POWER_CUT}:
+            try:
+                faults.start(client, ServiceFaultSpec(fault=SYNC, job=job_id))
+            except ApiError as error:
+                client.warn(f"{error}\nThe power cut may also discard the preview's own setup.")
 
     @contextlib.contextmanager
     def expecting_failures(self) -> Iterator[None]:
@@ -121,7 +148,9 @@ class DeployedApplication:
                     effect = self._replace(client, fault, halt, lambda: report(began))
                     report(replace(began, event="ended", at=_CLOCK.monotonic(), effect=str(effect)))
                     return
-                started = faults.start(client, replace(fault.spec, duration=round(for_s * SECOND)))
+                stays_down = (name, for_s) in self._lasting
+                spec = replace(fault.spec, duration=round(for_s * SECOND), stays_down=stays_down)
+                started = faults.start(client, spec)
             except CliError as error:
                 is_definite = fault.spec.fault == DEPLOY or error.is_rejection
                 report(replace(began, event="missed", text=str(error)))
@@ -130,6 +159,8 @@ class DeployedApplication:
                 )
                 return
             report(began)
+            if stays_down and not started.stays_down:
+                client.warn(f"{name} ignores its duration, because the servers need an upgrade.")
             if not started.ended:
                 halt.wait(for_s)
             ended = replace(began, event="ended", at=_CLOCK.monotonic())

@@ -12,13 +12,17 @@ from nomadpy.api_client.errors import UsageError
 from nomadpy.faults.chaos.outcome import Subject
 from nomadpy.faults.schedule import LENGTH_S, Step
 from nomadpy.models.faults import (
+    CUT_FROM,
+    CUT_TO,
     POWER_CUT,
     SERVICE_KINDS,
     SPLIT,
+    VOLUME_FULL,
     ServiceFaultSpec,
     groups_text,
     parse_endpoint,
     parse_groups,
+    split_port,
 )
 from nomadpy.resilience.services import Service, Services
 from nomadpy.runtime.entropy import Entropy
@@ -27,7 +31,7 @@ from nomadpy.runtime.units import SECOND
 DEPLOY = "deploy"
 DEFAULT_KINDS = ("slow", "loss", "dns", "reset", "cut", "freeze", "kill", DEPLOY)
 """In the order of a default run: the mildest first, because a run ends at the first fault without a recovery."""
-KINDS = (*DEFAULT_KINDS, SPLIT, POWER_CUT)
+KINDS = (*DEFAULT_KINDS, SPLIT, POWER_CUT, CUT_TO, CUT_FROM, VOLUME_FULL)
 RANDOM_KINDS = ("slow", "loss", "reset", "cut", "freeze", "kill", SPLIT)
 """The default for a random schedule."""
 _RANDOM_SPLITS = 3
@@ -50,17 +54,19 @@ class PlannedFault(NamedTuple):
     caller: str = ""
     label: str = ""
     members: tuple[str, ...] = ()
+    port: int = 0
 
     @property
     def subject(self) -> Subject:
         """What the findings need to know."""
         return Subject(
-            self.spec.fault,
+            "cut" if self.spec.fault in (CUT_TO, CUT_FROM) else self.spec.fault,
             self.label or self.service.name,
             self.service.replicas,
             self.caller,
             bool(self.spec.replica),
             self.members,
+            self.port,
         )
 
 
@@ -70,7 +76,7 @@ def is_service_fault(name: str) -> bool:
 
 
 def parse_service_fault(name: str) -> ServiceFaultSpec:
-    """Parse KIND=[AMOUNT:][CALLER/]SERVICE[#REPLICA]. Raises UsageError."""
+    """Parse KIND=[AMOUNT:][CALLER/]SERVICE[:PORT][#REPLICA]. Raises UsageError."""
     kind, _, target = name.partition("=")
     spec = faults.parse(f"kill={target}" if kind == DEPLOY else name, 0)
     if spec is None or (kind == DEPLOY and spec.caller):
@@ -86,17 +92,20 @@ def resolve(name: str, services: Services) -> PlannedFault:
     spec = parse_service_fault(name)
     if spec.fault == SPLIT:
         return _resolve_split(spec, services)
-    if spec.caller and ":" in spec.job and not services.of_job(spec.job):
+    target, port = split_port(spec.job)
+    # As on the servers, a link's target is a host if it has a dot or is not a service.
+    if services.has(spec.job) or (spec.caller and ("." in target or not services.has(target))):
+        target, port = spec.job, 0
+    if spec.caller and ":" in target and not services.has(target):
         caller = services.find(spec.caller)
         spec = replace(spec, caller=caller.job.id)
         return PlannedFault(spec, caller, caller.name, label=spec.job, members=(caller.name,))
-    service = services.find(spec.job)
+    service = services.find(target)
+    spec = replace(spec, job=f"{service.job.id}:{port}" if port else service.job.id)
     if not spec.caller:
-        return PlannedFault(replace(spec, job=service.job.id), service)
+        return PlannedFault(spec, service, port=port)
     caller = services.find(spec.caller)
-    return PlannedFault(
-        replace(spec, job=service.job.id, caller=caller.job.id), service, caller.name
-    )
+    return PlannedFault(replace(spec, caller=caller.job.id), service, caller.name, port=port)
 
 
 def _resolve_split(spec: ServiceFaultSpec, services: Services) -> PlannedFault:
@@ -158,7 +167,7 @@ def _starts_without_dependencies(services: Services, entropy: Entropy) -> Iterat
                 length_s = round(1 + delay_s * 1.25 + _STARTUP_S)
                 yield (
                     Step(f"cut={service.name}/{dependency.name}", 0, length_s, ""),
-                    Step(f"kill={_one_replica(service, entropy)}", 1, 2, ""),
+                    Step(f"kill={_one_replica(service, entropy)}", 1, 2, "", "default"),
                 )
 
 
@@ -183,6 +192,6 @@ def _step(name: str) -> Step:
     length_s = LENGTH_S
     if kind == "freeze":
         length_s = FREEZE_S
-    elif kind == "cut" and parse_endpoint(target.partition("/")[2]):
+    elif kind in ("cut", CUT_TO, CUT_FROM) and parse_endpoint(target.partition("/")[2]):
         length_s = OUTSIDE_CUT_S
     return Step(name, 0, length_s, "", "default")

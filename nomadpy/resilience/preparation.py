@@ -35,9 +35,8 @@ from nomadpy.faults.chaos.verdict import STEADY, TRAFFIC
 from nomadpy.faults.schedule import Step
 from nomadpy.models.faults import (
     INSTANT_KINDS,
-    SERVICE_KINDS,
+    KILLING_KINDS,
     ServiceFault,
-    ServiceFaultSpec,
     StoredFault,
 )
 from nomadpy.models.jobs.health import DEGRADED
@@ -48,6 +47,7 @@ from nomadpy.resilience.plan import (
     DEPLOY,
     KINDS,
     RANDOM_KINDS,
+    PlannedFault,
     Round,
     is_service_fault,
     resolve,
@@ -191,6 +191,7 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         replay = f"To replay the faults of -seed {options.seed}, pass {flag}"
     if not (rounds or options.steps):
         raise CliError("\n".join([*notes, "None of the faults applies."]), status=NOT_INJECTED)
+    notes += application.honor_durations(options.steps)
 
     probes = application.probes = Probes(services, options.template)
     if services.sandbox:
@@ -226,6 +227,7 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         is_survey=is_survey,
         members=tuple(services.by_name),
         links=services.links(),
+        outside_links=services.outside_links(),
     )
     settings = replace(
         settings,
@@ -257,7 +259,7 @@ def _draw_steps(
 ) -> list[Step]:
     """Draw a schedule from the rounds' faults, and leave the application with only those that were drawn."""
     faults = application.faults
-    rows = {name: _as_stored(f.spec) for name, f in faults.items() if f.spec.fault != DEPLOY}
+    rows = {name: _as_stored(f) for name, f in faults.items() if f.spec.fault != DEPLOY}
 
     def conflict(first: str, second: str) -> bool:
         # A deploy or a node fault runs alone, because it can take away another fault's target.
@@ -281,7 +283,7 @@ def _check_overlaps(application: DeployedApplication, steps: Sequence[Step]) -> 
         fault = application.faults.get(step.nemesis)
         if fault is None or fault.spec.fault == DEPLOY:
             continue
-        row = _as_stored(fault.spec)
+        row = _as_stored(fault)
         active = [(other, other_row) for other, other_row in active if other.end_s > step.start_s]
         for other, other_row in active:
             if would_mask(row, other_row):
@@ -290,13 +292,15 @@ def _check_overlaps(application: DeployedApplication, steps: Sequence[Step]) -> 
                     "packets. Change the schedule.\nNo faults were started.",
                     status=NOT_INJECTED,
                 )
-        # The other faults on tasks end immediately.
-        if fault.spec.fault == "freeze" or SERVICE_KINDS[fault.spec.fault].family == "network":
+        if fault.spec.fault not in KILLING_KINDS or step.length == "given":
             active.append((step, row))
 
 
-def _as_stored(spec: ServiceFaultSpec) -> StoredFault:
-    return StoredFault(status=ServiceFault(**asdict(spec)), replica=(spec.replica, ""))
+def _as_stored(fault: PlannedFault) -> StoredFault:
+    status = ServiceFault(**asdict(fault.spec))
+    if fault.port:
+        status = replace(status, job=fault.service.job.id, port=fault.port)
+    return StoredFault(status=status, replica=(status.replica, ""))
 
 
 def without_effects(settings: Settings) -> Settings:

@@ -17,6 +17,8 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.health import STOPPED, SUCCEEDED
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.preview import is_preview
+from nomadpy.resilience.outside_links import outside_dependencies
+from nomadpy.server.applications.faults.targets import services_of
 from nomadpy.stacks.jobs import job_tasks, listed_jobs, stack_name, task_names
 from nomadpy.stacks.requests import Row
 
@@ -84,6 +86,19 @@ class Services:
             ]
         return tuple(links)
 
+    def outside_links(self) -> tuple[tuple[str, str], ...]:
+        """Return each (caller, address) outside the cluster that a variable, a command or `extra_hosts` names."""
+        blocks = [block for s in self.by_name.values() for block in services_of(s.job)]
+        fronts = [front for block in blocks for front in (block.ingress, block.proxy) if front]
+        own_hosts = {name for front in fronts for name in front.host_names or ()}
+        if self.sandbox:
+            own_hosts |= self.sandbox.host_names
+        return tuple(
+            (caller.name, address)
+            for caller in self.by_name.values()
+            for address in outside_dependencies(caller.job, own_hosts)
+        )
+
     def include(self, job_ids: Iterable[str]) -> None:
         """Add jobs, except those that are stopped, finished or scheduled."""
         for stub in filter(None, map(self._stubs.get, sorted(set(job_ids)))):
@@ -119,6 +134,10 @@ class Services:
     def of_job(self, job_id: str) -> Service | None:
         """Return a job's service, if it is under test."""
         return next((s for s in self.by_name.values() if s.job.id == job_id), None)
+
+    def has(self, name: str) -> bool:
+        """Whether a name belongs to a service under test, or to a job."""
+        return name in self.by_name or slug(name) in self.by_name or name in self._stubs
 
     def find(self, name: str) -> Service:
         """Return a service by its name or job ID, and add it to the test. A preview's test stays within the preview."""

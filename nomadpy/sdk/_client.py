@@ -592,7 +592,9 @@ class Client(BaseClient):
 
     def fault(
         self,
-        kind: Literal["kill", "freeze", "slow", "loss", "cut", "reset", "dns", "split"],
+        kind: Literal[
+            "kill", "freeze", "slow", "loss", "cut", "cut-to", "cut-from", "reset", "dns", "split"
+        ],
         job_id: str,
         *,
         amount: str = "",

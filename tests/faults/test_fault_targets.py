@@ -29,6 +29,9 @@ def test_random_targets_are_rejected_or_parsed_without_loss():
 
 def test_a_fault_of_format_13_is_stored_with_the_fields_of_that_format():
     assert list(msgspec.to_builtins(StoredFault())) == ["Status", "Replica", "NodeIDs"]
+    assert " ".join(msgspec.to_builtins(StoredFault())["Status"]) == (
+        "Fault Job Amount Replica Caller Duration ID Namespace StartTime EndTime Ended Allocations Effect Errors"
+    )
 
 
 def test_a_dns_fault_on_an_outside_dependency_matches_its_whole_name():

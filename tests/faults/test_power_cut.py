@@ -1,5 +1,6 @@
 """A power cut discards only unsynced writes, and a node allows it only on a preview's disks."""
 
+import errno
 import os
 import subprocess
 
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.host_volume_plugins import PreviewDiskPlugin
 from nomadpy.agent.volumes.preview_disks import PreviewDisk
+from nomadpy.faults.control.full_volumes import FullVolumes
 from nomadpy.faults.control.power_cut import plan_power_cut
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest
@@ -72,6 +74,38 @@ async def test_only_synced_writes_survive(tmp_path, is_interrupted):
     finally:
         await plugin.delete(VOLUME, "")
     assert not disk.directory.exists()
+
+
+@pytest.mark.real_time
+@pytest.mark.slow
+async def test_a_full_volume_rejects_writes_until_it_is_released_and_takes_no_host_space(tmp_path):
+    plugin, volumes = PreviewDiskPlugin(tmp_path), FullVolumes()
+    disk = PreviewDisk.holding((await plugin.create(VOLUME, "", is_new=True)).path)
+
+    def assert_full():
+        with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+            (disk.data / "new").write_bytes(b"x")
+
+    try:
+        (disk.data / "old").write_bytes(bytes(1 << 20))
+        await volumes.fill([disk])
+        assert_full()
+        (disk.data / "old").unlink()
+        disk.sync()
+        await volumes.fill([disk])
+        assert_full()
+        assert (disk.directory / "image").stat().st_blocks * 512 < 32 << 20
+        disk.power_off()
+        with pytest.raises(OSError, match="not a mount of the preview's disk image"):
+            await volumes.fill([disk])
+        disk.power_on()
+        await volumes.fill([disk])
+        assert_full()
+        volumes.release()
+        (disk.data / "new").write_bytes(bytes(1 << 20))
+    finally:
+        volumes.release()
+        await plugin.delete(VOLUME, "")
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -215,12 +216,17 @@ def injectors(host):
         ("cut=db", ("-db", "loopback")),
         ("reset=web/db", ("web-db",)),
         ("freeze=cache#1", ("-cache1",)),
+        ("cut=web/db:8080", ("web-db",)),
         *(
             pytest.param(*case, marks=pytest.mark.long)
             for case in (
                 ("reset=db", ("-db", "loopback")),
                 ("loss=100%:db", ("-db", "loopback")),
                 ("cut=web/db", ("web-db",)),
+                ("cut=db:8080", ("-db", "loopback")),
+                ("reset=db:8080", ("-db", "loopback")),
+                ("cut-to=db", ("-db", "loopback")),
+                ("cut-from=db", ("-db", "loopback")),
                 ("cut=web/bare", ("-bare",)),
                 ("cut=web", ("web-",)),
                 ("cut=cache#1", ("-cache1",)),
@@ -237,6 +243,48 @@ def test_a_fault_breaks_exactly_the_paths_to_its_target(cluster, text, affected)
     assert (ended.ended, ended.errors, len(ended.allocations)) == (True, (), 1)
     assert ended.effect.count > 0
     assert faults.stop(cluster.client, fault.id) == ended
+
+
+@pytest.mark.parametrize("text", ["cut=db:9", "reset=web/db:9", "cut=web:8080"])
+def test_a_fault_on_a_port_spares_other_ports_and_the_services_own_calls(cluster, text):
+    routes = paths(cluster)
+    assert start(cluster, text).target == text.partition("=")[2]
+    assert not broken(routes)
+
+
+@pytest.mark.parametrize("target", ["db", "web/db", "db:7000"])
+@pytest.mark.parametrize(("kind", "arrives"), [("cut-to", "at web"), ("cut-from", "at db")])
+def test_a_one_way_cut_drops_only_one_direction(cluster, kind, target, arrives):
+    web, db = replica(cluster, "web"), replica(cluster, "db")
+    with (
+        socket_in(web.network, socket.AF_INET, socket.SOCK_DGRAM) as at_web,
+        socket_in(db.network, socket.AF_INET, socket.SOCK_DGRAM) as at_db,
+    ):
+        at_web.bind((web.direct[0], 0))
+        at_db.bind((db.direct[0], 7000))
+        fault = start(cluster, f"{kind}={target}")
+        at_web.sendto(b"at db", at_db.getsockname())
+        at_db.sendto(b"at web", at_web.getsockname())
+        wait(lambda: faults.status(cluster.client, fault.id).effect.count)
+        readable, _, _ = select.select([at_web, at_db], [], [], 20)
+        assert [sock.recv(100).decode() for sock in readable] == [arrives]
+
+
+def test_a_kill_with_a_duration_keeps_the_tasks_down_and_costs_one_restart(cluster):
+    def state():
+        (task,) = cluster.api.get(f"/v1/allocation/{alloc_id}")["TaskStates"].values()
+        return task
+
+    alloc_id, route = replica(cluster, "db").id, paths(cluster)["web-db direct"]
+    restarts = state()["Restarts"]
+    spec = faults.held_down(cluster.client, faults.parse("kill=db", 2 * SECOND), pytest.fail)
+    fault = faults.start(cluster.client, spec)
+    # The restart delay is 100 ms.
+    while time.time_ns() < fault.end_time - SECOND // 2:
+        assert latency_s(route, 0.1) is None
+        time.sleep(0.1)
+    wait(lambda: faults.status(cluster.client, fault.id).ended and latency_s(route))
+    assert wait(lambda: state()["State"] == "running" and state())["Restarts"] == restarts + 1
 
 
 def test_slow_delays_every_path_and_open_connections_without_losing_data(cluster):

@@ -4,6 +4,7 @@ from nomadpy.api_client.faults.operations import (
     active,
     check,
     expect_failures,
+    held_down,
     node_status,
     start,
     status,
@@ -11,4 +12,14 @@ from nomadpy.api_client.faults.operations import (
 )
 from nomadpy.api_client.faults.syntax import parse
 
-__all__ = ["active", "check", "expect_failures", "node_status", "parse", "start", "status", "stop"]
+__all__ = [
+    "active",
+    "check",
+    "expect_failures",
+    "held_down",
+    "node_status",
+    "parse",
+    "start",
+    "status",
+    "stop",
+]

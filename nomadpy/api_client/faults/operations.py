@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import ApiError
 from nomadpy.models.cluster.alerts import FAULT, AlertSilenceSpec
 from nomadpy.models.faults import NodeFault, ServiceFault, ServiceFaultSpec
 from nomadpy.runtime.units import SECOND
@@ -15,6 +16,20 @@ from nomadpy.runtime.units import SECOND
 def check(client: Client, spec: ServiceFaultSpec) -> None:
     """Raise ApiError if the fault cannot be injected."""
     client.put("/v1/faults/check", msgspec.to_builtins(spec), doing="checking the fault")
+
+
+def held_down(
+    client: Client, spec: ServiceFaultSpec, warn: Callable[[str], object]
+) -> ServiceFaultSpec:
+    """Return a kill or power cut that lasts for its duration. If the cluster cannot do that yet, warn and return `spec`."""
+    lasting = msgspec.structs.replace(spec, stays_down=True)
+    try:
+        check(client, lasting)
+    except ApiError as error:
+        check(client, spec)
+        warn(f"{spec.fault}={spec.target} ignores its duration: {error}")
+        return spec
+    return lasting
 
 
 def start(client: Client, spec: ServiceFaultSpec) -> ServiceFault:

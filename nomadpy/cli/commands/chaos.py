@@ -17,10 +17,11 @@ NO_VERDICT = 3
     "and published ports, and runs every fault on every service, after showing the plan. It finds only what "
     "its requests exercise. Options can be saved in nomadpy-chaos.yaml, next to the Compose file.\n\n"
     "The service faults are kill=TARGET, freeze=TARGET, slow=200ms:TARGET, loss=30%:TARGET, cut=TARGET, "
-    "reset=TARGET, dns=TARGET and deploy=TARGET. TARGET is a service or job (db), one replica (web#0), or one "
+    "cut-to=TARGET, cut-from=TARGET, reset=TARGET, dns=TARGET and deploy=TARGET. TARGET is a service or job "
+    "(db), one replica (web#0), one port (db:5432), or one "
     "caller's link (web/db), which can lead outside the cluster (web/api.example.com:443). "
     "split=web+db#0/db#1 partitions services or replicas into groups. With -preview, power-cut=TARGET "
-    "kills it and discards its unsynced writes.\n\n"
+    "kills it and discards its unsynced writes, and volume-full=TARGET fills its volumes.\n\n"
     "A custom fault is a pair of shell commands: one starts it and one stops it. "
     "The stop command always runs, even if you press Ctrl-C or this command is killed.\n\n"
     f"If the cluster allows it, nodes can also inject {FORMS}.\n\n"
@@ -139,7 +140,7 @@ NO_VERDICT = 3
         ),
         text(
             "schedule",
-            "When to inject each fault, such as cut=db@10s+5s, NAME@20s. Faults last 5s by default. "
+            "When to inject each fault, such as cut=db@10s+5s, NAME@20s. Faults last 5s by default, and a kill with a duration keeps its tasks down. "
             "NAME@20s+done waits for a custom fault's start command to exit.",
             "schedule",
         ),

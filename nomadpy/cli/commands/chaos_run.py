@@ -29,7 +29,7 @@ from nomadpy.faults.chaos.run import Settings
 from nomadpy.faults.chaos.summary import NOT_INJECTED, as_json, judged, junit
 from nomadpy.faults.chaos.verdict import rows
 from nomadpy.local.application import application_files
-from nomadpy.models.faults import KILL_TASK, POWER_CUT
+from nomadpy.models.faults import KILL_TASK, POWER_CUT, VOLUME_FULL
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.preparation import (
     Options,
@@ -77,6 +77,7 @@ def run(call: Call) -> int:
             return 0
         asyncio.run(check_baseline(settings))
         if application:
+            application.sync_volumes()
             for alloc_id, task in application.running_tasks():
                 logs.mark(application.services.client, alloc_id, task)
             cleanup.enter_context(application.expecting_failures())
@@ -163,6 +164,7 @@ def _preview(call: Call, options: Options) -> Iterator[Services]:
     sources = sources_of(call, application_files(call.options.many("f")), "")
     sandbox = new_sandbox(call.options.many("allow-outside"), SystemEntropy())
     sandbox.cuts_power = any(name.startswith(POWER_CUT) for name in service_faults(call))
+    sandbox.fills_disks = any(name.startswith(VOLUME_FULL) for name in service_faults(call))
     check_commands(options.shell_commands, sandbox)
     sources = dataclasses.replace(sources, sandbox=sandbox)
     stack = preview_stack(sources, branch)

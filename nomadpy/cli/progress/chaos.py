@@ -67,7 +67,8 @@ def show_plan(plan: Plan) -> None:
 
 
 def _length(step: Step) -> str:
-    if step.length == "done" or step.nemesis.startswith(("kill=", "power-cut=", "deploy=")):
+    is_instant = step.length != "given" and step.nemesis.startswith(("kill=", "power-cut="))
+    if is_instant or step.length == "done" or step.nemesis.startswith("deploy="):
         return ""
     return f" ({step.end_s - step.start_s:g}s)"
 

@@ -5,21 +5,25 @@ A fault's own count is no evidence: freezing an idle service freezes a task, and
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Literal
+from collections.abc import Iterator, Sequence
+from typing import Literal, get_args
 
 import msgspec
 
 from nomadpy.faults.chaos.outcome import Criteria, Outcome, Subject
 from nomadpy.faults.chaos.verdict import Impact, Strike, impacts, latency_ns
+from nomadpy.faults.history import Call
 from nomadpy.faults.reports.statistics import quantile
+from nomadpy.models.faults import parse_endpoint
 
 _SLOWDOWN_NS = 50_000_000
+_STALL_NS = 500_000_000
+_MIN_SAMPLES = 3
 _STARTUP_NS = 3_000_000_000
 _STALLED_SHARE = 0.1
 """Fewer stalled requests than this may be noise."""
 
-LinkStatus = Literal["exercised", "not exercised", "unknown"]
+LinkStatus = Literal["exercised", "not exercised", "unknown", "not tested"]
 
 
 class Link(msgspec.Struct, frozen=True, rename="pascal"):
@@ -44,23 +48,20 @@ class Coverage:
             usual_ns = _usual_latency_ns(outcome, probe, probe_impacts)
             for listed, impact in zip(self.impacts, probe_impacts, strict=True):
                 listed.append(impact)
-                if _was_noticed(impact, usual_ns) and not _is_masked(impact, outcome):
-                    noticed.add(impact.strike)
+            noticed.update(_noticed(probe_impacts, outcome, usual_ns))
         # Both hold (caller, service), where the caller is "" for a fault on the service itself.
         self._needed = set[tuple[str, str]]()
         self._unneeded = set[tuple[str, str]]()
-        shared = set[tuple[str, str]]()
+        self._needed_ports = set[tuple[str, int]]()
         for strike, listed in zip(outcome.strikes, self.impacts, strict=True):
             subject = criteria.subjects.get(strike.fault)
             if subject is None or strike.trouble:
                 continue
             if strike in noticed and not strike.had_no_effect:
-                evidence = shared if _concurrent(strike, outcome) else self._needed
-                evidence.add((subject.caller, subject.service))
+                self._needed.add((subject.caller, subject.service))
+                self._needed_ports.add((subject.service, subject.port))
             elif subject.is_outage and not any(i.failed or i.stalled for i in listed):
                 self._unneeded.add((subject.caller, subject.service))
-        # Requests may have noticed only one of several concurrent faults, so an unnoticed outage outweighs them.
-        self._needed |= {pair for pair in shared - self._unneeded if not self._is_idle(pair[1])}
         self._add_only_callers()
 
     def _add_only_callers(self) -> None:
@@ -83,6 +84,8 @@ class Coverage:
 
     def reaches(self, subject: Subject) -> bool:
         """Whether any request of the run is known to have depended on a fault's target."""
+        if subject.port and (subject.service, subject.port) not in self._needed_ports:
+            return False
         if subject.caller:
             return self._status(subject.caller, subject.service) == "exercised"
         return self._is_reached(subject.service)
@@ -91,7 +94,12 @@ class Coverage:
         """Return the declared links, and those that had a fault of their own."""
         faulted = {(s.caller, s.service) for s in self._criteria.subjects.values() if s.caller}
         pairs = sorted(faulted.union(self._criteria.links))
-        return [Link(*pair, self._status(*pair)) for pair in pairs]
+        faulted_hosts = {(caller, target.rpartition(":")[0]) for caller, target in faulted}
+        untested = sorted(set(self._criteria.outside_links) - faulted - faulted_hosts)
+        return [
+            *(Link(*pair, self._status(*pair)) for pair in pairs),
+            *(Link(*pair, "not tested") for pair in untested),
+        ]
 
     def _is_reached(self, service: str) -> bool:
         return service in self._probed or any(service in pair for pair in self._needed)
@@ -112,10 +120,15 @@ def link_lines(outcome: Outcome) -> list[str]:
     """Describe the links, with one line for each status."""
     links = Coverage(outcome).links()
     lines = []
-    for status in ("exercised", "not exercised", "unknown"):
+    for status in get_args(LinkStatus):
         if matching := [link for link in links if link.status == status]:
             names = ", ".join(f"{link.caller} -> {link.service}" for link in matching)
             lines.append(f"{status.capitalize()}: {names}")
+    if untested := next((link for link in links if link.status == "not tested"), None):
+        address = (
+            untested.service if parse_endpoint(untested.service) else f"{untested.service}:PORT"
+        )
+        lines.append(f"To test an outside dependency, add -fault cut={untested.caller}/{address}")
     return lines
 
 
@@ -144,10 +157,14 @@ def _usual_latency_ns(outcome: Outcome, probe: str, probe_impacts: Sequence[Impa
 def _was_noticed(impact: Impact, usual_ns: float) -> bool:
     if impact.failed or len(impact.stalled) > _STALLED_SHARE * len(impact.calls):
         return True
+    during = sorted(map(latency_ns, _sent_during(impact)))
+    return len(during) >= _MIN_SAMPLES and quantile(during, 0.25) > usual_ns + _SLOWDOWN_NS
+
+
+def _sent_during(impact: Impact) -> list[Call]:
     strike = impact.strike
     begin_ns = max(strike.begin_ns, strike.confirmed_ns)
-    during = sorted(latency_ns(c) for c in impact.calls if begin_ns <= c.start_ns < strike.end_ns)
-    return len(during) >= 3 and quantile(during, 0.25) > usual_ns + _SLOWDOWN_NS
+    return [call for call in impact.calls if begin_ns <= call.start_ns < strike.end_ns]
 
 
 def _concurrent(own: Strike, outcome: Outcome) -> list[Strike]:
@@ -158,14 +175,35 @@ def _concurrent(own: Strike, outcome: Outcome) -> list[Strike]:
     ]
 
 
-def _is_masked(impact: Impact, outcome: Outcome) -> bool:
-    """Whether a concurrent fault on the probed service itself explains everything that its requests saw."""
-    entry = outcome.criteria.services.get(impact.probe)
-    affected = [*impact.failed, *impact.stalled]
-    for other in _concurrent(impact.strike, outcome):
-        subject = outcome.criteria.subjects.get(other.fault)
-        if subject is not None and (subject.caller, subject.service) == ("", entry):
-            end_ns = max(other.end_ns, other.healthy_ns) + _STARTUP_NS
-            if all(other.begin_ns <= c.done.time and c.start_ns <= end_ns for c in affected):
-                return True
-    return False
+def _noticed(
+    probe_impacts: Sequence[Impact], outcome: Outcome, usual_ns: float
+) -> Iterator[Strike]:
+    """Yield the faults that one probe noticed, counting only the requests that no concurrent fault explains."""
+    harmless = set[Strike]()
+    for impact in probe_impacts:
+        alone = _apart_from(_concurrent(impact.strike, outcome), impact, usual_ns)
+        if len(_sent_during(alone)) >= _MIN_SAMPLES and not _was_noticed(alone, usual_ns):
+            harmless.add(impact.strike)
+    for impact in probe_impacts:
+        suspects = [other for other in _concurrent(impact.strike, outcome) if other not in harmless]
+        if impact.strike not in harmless and _was_noticed(
+            _apart_from(suspects, impact, usual_ns), usual_ns
+        ):
+            yield impact.strike
+
+
+def _apart_from(others: Sequence[Strike], impact: Impact, usual_ns: float) -> Impact:
+    """Remove the requests whose fate other faults may have decided."""
+
+    def is_explained(call: Call, other: Strike) -> bool:
+        end_ns = max(other.end_ns, other.healthy_ns) + _STARTUP_NS
+        was_already_stalled = other.begin_ns - call.start_ns > usual_ns + _STALL_NS
+        overlaps = other.begin_ns <= call.done.time and call.start_ns <= end_ns
+        return overlaps and not (was_already_stalled and call.start_ns >= impact.strike.begin_ns)
+
+    def remaining(calls: Sequence[Call]) -> list[Call]:
+        return [call for call in calls if not any(is_explained(call, other) for other in others)]
+
+    return msgspec.structs.replace(
+        impact, calls=remaining(impact.calls), stalled=remaining(impact.stalled)
+    )

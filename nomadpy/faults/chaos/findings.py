@@ -26,6 +26,7 @@ from nomadpy.faults.chaos.verdict import (
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import FOREVER, Call
 from nomadpy.faults.reports.statistics import quantile
+from nomadpy.models.faults import POWER_CUT, VOLUME_FULL
 from nomadpy.runtime.units import SECOND
 
 Grade = Literal[
@@ -132,7 +133,7 @@ class _Evidence:
         calls = [call for impact in self._impacts for call in impact.calls]
         latencies = sorted(latency_ns(call) for call in calls if call.invoke.key != TRAFFIC)
         targets = self._subject.members or [self._subject.service]
-        suspects = [
+        blamed = [
             name
             for finding in findings
             if finding.grade in ("failed", "warning")
@@ -140,6 +141,12 @@ class _Evidence:
                 *([finding.service] if finding.service else targets),
                 *finding.other_suspects,
             )
+        ]
+        # An outside dependency or a split is not a service, so it has no logs and cannot be repaired.
+        suspects = [
+            suspect
+            for name in blamed
+            for suspect in (targets if name == self._subject.service else [name])
         ]
         return FaultResult(
             fault=strike.fault,
@@ -215,7 +222,7 @@ class _Evidence:
         subject = self._subject
         if not subject.kind or self._coverage.reaches(subject):
             return
-        target = subject.service
+        target = f"{subject.service}:{subject.port}" if subject.port else subject.service
         if subject.caller:
             target = f"the link from {subject.caller} to {target}"
         elif subject.members:
@@ -226,7 +233,9 @@ class _Evidence:
                 f"no request waited for {target}, so only the stored writes were checked",
             )
             return
-        callers = [subject.caller] if subject.caller else self._outcome.criteria.callers(target)
+        callers = (
+            [subject.caller] if subject.caller else self._outcome.criteria.callers(subject.service)
+        )
         if callers:
             advice = (
                 f"Add a -probe for a path that makes {' or '.join(callers)} call {subject.service}"
@@ -235,14 +244,19 @@ class _Evidence:
             advice = "Add a -probe for a path that uses it or, for a worker, -write and -verify"
         subjects = self._outcome.criteria.subjects.values()
         has_outage = any(other.is_outage and other.service == subject.service for other in subjects)
-        if not (has_outage or subject.members):
+        if self._overlapping() != [self._strike]:
+            advice += ". If one already does, run this fault alone to show that"
+        elif not (has_outage or subject.members or subject.port):
             advice += f". If one already does, add the fault freeze={subject.service} to show that"
         yield _Finding("not tested", f"no request was seen to depend on {target}. {advice}")
 
     def _unchecked_writes(self) -> list[_Finding]:
-        """A power cut differs from a kill only in the writes that it loses."""
+        """A power cut differs from a kill only in the writes that it loses, and a full disk may lose them silently."""
+        if self._subject.kind == VOLUME_FULL and not any(i.failed for i in self._impacts):
+            text = "no request failed, so the writes may have fit in space that their files already had"
+            return [_Finding("unverified", f"{text}. Raise -rate, or the fault's duration")]
         is_checked = any(check.checker in ("ledger", INVARIANT) for check in self._outcome.checks)
-        if self._subject.kind != "power-cut" or is_checked:
+        if self._subject.kind not in (POWER_CUT, VOLUME_FULL) or is_checked:
             return []
         return [_Finding("warning", "lost writes were not checked. Add -write and -verify")]
 
@@ -388,23 +402,25 @@ class _Evidence:
 
     def _is_target(self, service: str) -> bool:
         """Whether this fault or a concurrent one hit the service itself."""
-        subjects, own = self._outcome.criteria.subjects, self._strike
+        subjects = self._outcome.criteria.subjects
         return any(
             subjects[other.fault].service == service
-            for other in self._outcome.strikes
+            for other in self._overlapping()
             if other.fault in subjects
-            and other.begin_ns <= own.end_ns
-            and own.begin_ns <= other.end_ns
         )
+
+    def _overlapping(self) -> list[Strike]:
+        """Return this fault and those that were active at the same time."""
+        own = self._strike
+        return [
+            other
+            for other in self._outcome.strikes
+            if other.begin_ns <= own.end_ns and own.begin_ns <= other.end_ns
+        ]
 
     def _dropped_requests(self, impact: Impact) -> Iterator[_Finding]:
         subject, strike = self._subject, self._strike
-        overlapping = [
-            s
-            for s in self._outcome.strikes
-            if s.begin_ns <= strike.end_ns and strike.begin_ns <= s.end_ns
-        ]
-        if subject.kind != "deploy" or not impact.failed or len(overlapping) > 1:
+        if subject.kind != "deploy" or not impact.failed or len(self._overlapping()) > 1:
             return
         # Without a second replica, only the requests that were already in flight had anywhere to go.
         dropped = [
@@ -450,7 +466,10 @@ class _Evidence:
         writes = [c.start_ns for c in outcome.calls if c.invoke.f == WRITE and c.outcome == "ok"]
         last_stored_ns = max(set(writes) - moments, default=0)
         tail = {moment for moment in moments if moment > last_stored_ns}
-        if len(tail) < STEADY and self._subject.kind == "split":
+        if self._subject.kind == VOLUME_FULL:
+            text = f"{len(own)} of the acknowledged writes went missing, so {self._subject.service} or its caller seems to ignore disk errors"
+            yield _Finding("failed", text, self._subject.service, [service])
+        elif len(tail) < STEADY and self._subject.kind == "split":
             text = f"{len(own)} of the acknowledged writes went missing, so one group seems to accept writes without a quorum"
             yield _Finding("failed", text)
         elif len(tail) < STEADY:

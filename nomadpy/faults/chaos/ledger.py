@@ -86,7 +86,6 @@ class CommandLedger:
         The `moments` of lost writes are complete.
         """
         writes = sorted((c for c in calls if c.invoke.f == WRITE), key=lambda c: c.start_ns)
-        acknowledged = [call for call in writes if call.outcome == "ok"]
         reason, result, backlog = "timeout", None, list[int]()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._verify_timeout_s):
@@ -96,12 +95,10 @@ class CommandLedger:
                     except CommandError as error:
                         reason, result = str(error), None
                     else:
-                        result, ids = check_ledger(writes, stored), set(stored)
-                        lost = [c.start_ns for c in acknowledged if c.invoke.value not in ids]
-                        if not lost:
+                        result = check_ledger(writes, stored)
+                        if not (lost := result.facts.get("lost")):
                             return result
-                        result = msgspec.structs.replace(result, moments=lost)
-                        backlog.append(len(lost))
+                        backlog.append(lost)
                     await asyncio.sleep(_RETRY_S)
         limit = f"{self._verify_timeout_s:g}s"
         if result is None:

@@ -18,6 +18,7 @@ class Subject(msgspec.Struct, frozen=True):
 
     caller: the calling service, if only its link has the fault. is_partial: whether only one replica has it.
     members: the services involved, if `service` is an outside dependency or the groups of a split.
+    port: the only port that has the fault, or 0.
     """
 
     kind: str
@@ -26,18 +27,19 @@ class Subject(msgspec.Struct, frozen=True):
     caller: str = ""
     is_partial: bool = False
     members: tuple[str, ...] = ()
+    port: int = 0
 
     @property
     def is_outage(self) -> bool:
         """Whether every request that depends on the target has to notice the fault."""
-        return self.kind in ("cut", "freeze") and not self.is_partial
+        return self.kind in ("cut", "freeze") and not (self.is_partial or self.port)
 
 
 class Criteria(msgspec.Struct, frozen=True, kw_only=True):
     """subjects: the service faults, by name. services: the service behind each probe, where known.
 
     is_survey: whether the faults were chosen automatically, so that some may not apply to the application.
-    members: all services. links: each declared (caller, service).
+    members: all services. links: each declared (caller, service). outside_links: each declared (caller, address).
     """
 
     title: str = "Resilience test"
@@ -48,6 +50,7 @@ class Criteria(msgspec.Struct, frozen=True, kw_only=True):
     is_survey: bool = False
     members: tuple[str, ...] = ()
     links: tuple[tuple[str, str], ...] = ()
+    outside_links: tuple[tuple[str, str], ...] = ()
 
     def callers(self, service: str) -> list[str]:
         """Return the services that declare a link to this one."""

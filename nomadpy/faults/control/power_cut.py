@@ -1,4 +1,4 @@
-"""Decide which disks and tasks a power cut reaches. The node's own records decide, whatever the servers order. Pure."""
+"""Decide which disks and tasks a power cut or a full volume reaches. The node's own records decide, whatever the servers order. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_chaos_preview_job
 from nomadpy.runtime.errors import InvalidRequestError
 
-_ONLY_PREVIEWS = "a power cut destroys data, so it runs only with `nomadpy chaos -preview`"
+_ONLY_PREVIEWS = "this fault can destroy data, so it runs only with `nomadpy chaos -preview`"
 
 
 class PowerCut(NamedTuple):
@@ -58,8 +58,8 @@ def _require_preview(alloc: Allocation) -> None:
 def _written_volumes(alloc: Allocation) -> list[str]:
     requests = (group_of(alloc).volumes or {}).values()
     if any(request.type != "host" and not request.read_only for request in requests):
-        raise InvalidRequestError("a power cut does not apply to CSI volumes; use kill")
+        raise InvalidRequestError("this fault does not apply to CSI volumes")
     names = [source_of(request, alloc.name) for request in requests]
     if written := [name for name in names if writes_to(alloc, name)]:
         return written
-    raise InvalidRequestError("it writes to no volume; use kill")
+    raise InvalidRequestError("it writes to no volume")

@@ -8,12 +8,20 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nomadpy.faults.control.full_volumes import FullVolumes
 from nomadpy.faults.control.outside_addresses import OutsideAddresses
 from nomadpy.faults.control.power_cut import PowerCut, plan_power_cut
 from nomadpy.faults.control.service_processes import TIMEOUT_S, TargetProcess
 from nomadpy.faults.control.service_targets import Target, targets_of, traffic_of
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
-from nomadpy.models.faults import INSTANT_KINDS, POWER_CUT, SERVICE_START_S
+from nomadpy.models.faults import (
+    DISK_KINDS,
+    KILLING_KINDS,
+    POWER_CUT,
+    SERVICE_START_S,
+    SYNC,
+    VOLUME_FULL,
+)
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
@@ -42,7 +50,8 @@ class LocalFault:
         """neighbors: a live view of the node's faults."""
         self._neighbors = neighbors
         self._volumes = volumes
-        self._disks_cut = 0
+        self._disk_count = 0
+        self._disk_users: set[str] = set()
         self._order, self._fault, self._runners = order, order.stored.status, runners
         self._now_s = asyncio.get_running_loop().time
         self._ends_at = self._now_s() + order.remaining_s
@@ -55,7 +64,7 @@ class LocalFault:
 
     async def check(self) -> ServiceFaultProgress:
         """Report what would prevent the fault."""
-        if self._fault.fault == POWER_CUT:
+        if self._fault.fault in DISK_KINDS:
             self._plan_power_cut()
         else:
             await self._targets()
@@ -72,14 +81,16 @@ class LocalFault:
         """Inject the fault, and undo it when the timer expires."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                if self._fault.fault not in INSTANT_KINDS:
+                if not self._order.remaining_s:
+                    return
+                if self._fault.fault in KILLING_KINDS:
+                    await self._take_down()
+                elif self._fault.fault == VOLUME_FULL:
+                    await self._keep_full()
+                elif self._fault.fault == SYNC:
+                    await self._sync_disks()
+                else:
                     await self._hold(tasks, directory, leases)
-                elif self._order.remaining_s and self._fault.fault == POWER_CUT:
-                    await self._cut_power()
-                elif self._order.remaining_s:
-                    for runner in self._allocations():
-                        for task in runner.tasks.values():
-                            tasks.create_task(self._kill(runner, task), name="fault-kill")
         except Exception:
             # A bug in a test tool must not take down the agent.
             log.exception("fault failed", id=self._fault.id)
@@ -148,6 +159,51 @@ class LocalFault:
             self.errors.add(error.message)
             return PowerCut([], [])
 
+    async def _keep_full(self) -> None:
+        volumes = FullVolumes()
+        try:
+            while (remaining_s := self._ends_at - self._now_s()) > 0:
+                plan = self._plan_power_cut()
+                await volumes.fill(plan.disks)
+                self._disk_count = len(volumes)
+                for alloc_id in set(plan.alloc_ids) - self._disk_users:
+                    self._disk_users.add(alloc_id)
+                    if runner := self._runners().get(alloc_id):
+                        self._tell_tasks(runner)
+                self._begun.set()
+                await asyncio.sleep(min(_INTERVAL_S, remaining_s))
+        except OSError as error:
+            self.errors.add(f"failed to fill a volume: {error}")
+        finally:
+            await asyncio.to_thread(volumes.release)
+
+    async def _sync_disks(self) -> None:
+        plan = self._plan_power_cut()
+        try:
+            for disk in plan.disks:
+                async with disk.locked():
+                    await asyncio.to_thread(disk.sync)
+                self._disk_count += 1
+        except OSError as error:
+            self.errors.add(f"failed to sync a volume: {error}")
+        self._disk_users.update(plan.alloc_ids)
+
+    async def _take_down(self) -> None:
+        """With StaysDown, restarts wait instead of being killed again, which would use up the restart policy's attempts."""
+        if self._fault.fault == POWER_CUT:
+            await self._cut_power()
+        else:
+            await self._kill_all(self._allocations())
+        self._begun.set()
+        while self._fault.stays_down and (remaining_s := self._ends_at - self._now_s()) > 0:
+            # A task may have been starting already, or belong to a replacement.
+            await self._kill_all(self._allocations())
+            await asyncio.sleep(min(_INTERVAL_S, remaining_s))
+
+    async def _kill_all(self, runners: Iterable[AllocRunner]) -> None:
+        tasks = [(runner, task) for runner in runners for task in runner.tasks.values()]
+        await asyncio.gather(*(self._kill(runner, task) for runner, task in tasks))
+
     async def _cut_power(self) -> None:
         """Kill the tasks first, because in a real power cut they never see an I/O error."""
         plan = self._plan_power_cut()
@@ -157,7 +213,7 @@ class LocalFault:
             async with contextlib.AsyncExitStack() as locks:
                 for disk in plan.disks:
                     await locks.enter_async_context(disk.locked())
-                await asyncio.gather(*(self._kill(runner, task) for runner, task in tasks))
+                await self._kill_all(runners)
                 if any(t.may_have_workload and t.hooked.task.volume_mounts for _, t in tasks):
                     self.errors.add(
                         "a task was still using the volumes, so they were not cut off; try again"
@@ -166,11 +222,13 @@ class LocalFault:
                 for disk in plan.disks:
                     await asyncio.to_thread(disk.power_off)
                     await asyncio.to_thread(disk.power_on)
-                    self._disks_cut += 1
+                    self._disk_count += 1
         except OSError as error:
             self.errors.add(f"the power cut failed: {error}")
 
     async def _kill(self, runner: AllocRunner, task: TaskRunner) -> None:
+        if self._fault.stays_down and self._ended not in task.start_holds:
+            task.start_holds.append(self._ended)
         if not task.is_running:
             return
         started_at = task.state.started_at
@@ -189,10 +247,13 @@ class LocalFault:
     def _announce(self, runner: AllocRunner) -> None:
         """Tell whoever troubleshoots the allocation, once."""
         if sum(target.alloc_id == runner.alloc.id for target, _ in self._processes) == 1:
-            for task in runner.tasks.values():
-                task.hooked.say(
-                    f"Injecting {self._fault.fault} into {self._fault.target}", kind="Fault"
-                )
+            self._tell_tasks(runner)
+
+    def _tell_tasks(self, runner: AllocRunner) -> None:
+        for task in runner.tasks.values():
+            task.hooked.say(
+                f"Injecting {self._fault.fault} into {self._fault.target}", kind="Fault"
+            )
 
     def _allocations(self) -> list[AllocRunner]:
         runners, covers = self._runners().values(), self._order.stored.covers
@@ -205,9 +266,9 @@ class LocalFault:
             for target, process in self._processes
             if process.error
         }
-        count = self._disks_cut if self._fault.fault == POWER_CUT else len(self._killed)
+        count = self._disk_count if self._fault.fault in DISK_KINDS else len(self._killed)
         return ServiceFaultProgress(
-            allocations=tuple(sorted(started.union(self._killed))),
+            allocations=tuple(sorted(started.union(self._killed, self._disk_users))),
             count=count + sum(process.count for _, process in self._processes),
             errors=tuple(sorted(self.errors | failures)),
         )

@@ -18,8 +18,8 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.volumes.capture import freezer
 from nomadpy.faults.control.service_targets import Target, inode_of
 from nomadpy.faults.injector import alloc_network
-from nomadpy.faults.injector.traffic import Traffic
-from nomadpy.models.faults import SPLIT, ServiceFault
+from nomadpy.faults.injector.traffic import CUT_RECEIVED, CUT_SENT, Traffic
+from nomadpy.models.faults import CUT_FROM, CUT_TO, SPLIT, ServiceFault
 from nomadpy.runtime import programs
 from nomadpy.server.applications.faults.amounts import parse_amount
 
@@ -143,7 +143,7 @@ class TargetProcess:
             return [sys.executable, "-I", "-S", freezer.__file__, argument]
         settings = alloc_network.Settings(
             fault_id=fault.id,
-            kind="cut" if fault.fault == SPLIT else fault.fault,
+            kind=_packet_kind(fault),
             amount=parse_amount(fault.fault, fault.amount),
             limit_s=limit_s,
             namespace=target.path,
@@ -155,6 +155,15 @@ class TargetProcess:
     def _send_selection(self) -> None:
         if self._input is not None and self._traffic is not None and not self._is_released:
             self._input.write(msgspec.json.encode(self._traffic) + b"\n")
+
+
+def _packet_kind(fault: ServiceFault) -> str:
+    """A link's fault is injected into the caller, which sends the packets that go to the target."""
+    if fault.fault == CUT_TO:
+        return CUT_SENT if fault.caller else CUT_RECEIVED
+    if fault.fault == CUT_FROM:
+        return CUT_RECEIVED if fault.caller else CUT_SENT
+    return "cut" if fault.fault == SPLIT else fault.fault
 
 
 def undo_recorded(directory: Path) -> None:

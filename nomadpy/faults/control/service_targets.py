@@ -75,6 +75,9 @@ def traffic_of(order: ServiceFaultOrder, alloc: Allocation) -> Traffic:
         if not is_link
         or (upstream.namespace == alloc.namespace and upstream.service in destination.services)
     ]
+    if not is_link and (port := order.stored.status.port):
+        mesh_ports = tuple(own for own in resident.ports.values() if own == port)
+        return Traffic(external=True, local_port=port, mesh_ports=mesh_ports)
     if not is_link:
         return Traffic(external=True, peers=tuple(peers), mesh_ports=tuple(resident.ports.values()))
     if resident.transparent:

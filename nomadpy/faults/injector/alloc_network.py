@@ -23,7 +23,7 @@ from nomadpy.faults.injector.instructions import Link
 from nomadpy.faults.injector.iptables_rules import COMMAND_S, program_for
 from nomadpy.faults.injector.network import PacketVerdicts
 from nomadpy.faults.injector.packet_queue import PacketQueue
-from nomadpy.faults.injector.traffic import REJECT_MARK, Traffic, rules_for
+from nomadpy.faults.injector.traffic import CUTS, REJECT_MARK, Traffic, rules_for
 from nomadpy.runtime import libc, programs
 
 _REPORT_INTERVAL_S = 0.1
@@ -69,9 +69,10 @@ class _Injector:
             loop.add_signal_handler(number, pipe.close)
         loop.call_later(settings.limit_s, pipe.close)
         loop.add_reader(self._queue, self._take)
+        loss = 1.0 if settings.kind in CUTS else 0.0
         self._verdicts.impair(
             delay_s=settings.amount if settings.kind == "slow" else 0.0,
-            loss={"loss": settings.amount, "cut": 1.0}.get(settings.kind, 0.0),
+            loss=settings.amount if settings.kind == "loss" else loss,
         )
         is_reporting = False
         try:

@@ -14,6 +14,10 @@ from nomadpy.agent.resets.sockets import FAULT_RESET_DSCP
 
 REJECT_MARK = 0x6E710000
 """Only the fault's process sets this mark, so the rules that reject packets have no effect without it."""
+CUT_SENT = "cut-sent"
+CUT_RECEIVED = "cut-received"
+CUTS = ("cut", CUT_SENT, CUT_RECEIVED)
+_TWO_WAY_KINDS = ("cut", "reset")
 _IPV6_HEADER, _UDP_HEADER, _DNS_HEADER = 40, 8, 12
 
 Endpoint = tuple[str, int]
@@ -25,7 +29,7 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True):
 
     external: all that leaves the network namespace. gateway_ports: more peers, at the default gateway. mesh_ports: where
     the proxy connects to tasks over loopback. names: the DNS labels to fail, unless `external` fails all.
-    host_name: a whole name to fail instead, with or without a search domain.
+    host_name: a whole name to fail instead, with or without a search domain. local_port: limits `external` to one of the tasks' ports.
     """
 
     external: bool = False
@@ -34,11 +38,13 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True):
     mesh_ports: tuple[int, ...] = ()
     names: tuple[str, ...] = ()
     host_name: str = ""
+    local_port: int = 0
 
     def has_connection(self, local: Endpoint, peer: Endpoint) -> bool:
         """Whether a TCP connection is selected."""
         is_internal = peer[0] == local[0] or ipaddress.ip_address(peer[0]).is_loopback
-        if (self.external and not is_internal) or local[1] in self.mesh_ports:
+        is_external = self.external and not is_internal and self.local_port in (0, local[1])
+        if is_external or local[1] in self.mesh_ports:
             return True
         return peer in self.peers or (peer[0], 0) in self.peers
 
@@ -67,7 +73,7 @@ def rules_for(kind: str, traffic: Traffic, queue: int, ip_version: int) -> dict[
     else:
         # Like ARP, neighbor discovery keeps working, so that traffic resumes as soon as the fault ends.
         pairs = _matches(traffic, ip_version, ("tcp", "udp"), "! -p 58")
-        matches = [match for pair in pairs for match in (pair if kind == "cut" else pair[:1])]
+        matches = [match for pair in pairs for match in _directed(kind, *pair)]
         filters = []
     if traffic.external and kind != "dns":
         matches += _proxy_matches(kind, traffic)
@@ -94,11 +100,23 @@ def query_labels(packet: bytes) -> list[str]:
     return []
 
 
+def _directed(kind: str, sent: str, received: str) -> tuple[str, ...]:
+    if kind in _TWO_WAY_KINDS:
+        return sent, received
+    return (received,) if kind == CUT_RECEIVED else (sent,)
+
+
 def _matches(
     traffic: Traffic, ip_version: int, protocols: tuple[str, ...], any_port: str
 ) -> Iterator[tuple[str, str]]:
     """Yield the matches for the packets that tasks send and receive."""
-    if traffic.external:
+    if traffic.local_port:
+        for protocol in protocols:
+            yield (
+                f"OUTPUT ! -o lo -p {protocol} --sport {traffic.local_port}",
+                f"INPUT ! -i lo -p {protocol} --dport {traffic.local_port}",
+            )
+    elif traffic.external:
         yield f"OUTPUT ! -o lo {any_port}", f"INPUT ! -i lo {any_port}"
     for text, port in traffic.peers:
         try:
@@ -124,11 +142,14 @@ def _proxy_matches(kind: str, traffic: Traffic) -> Iterator[str]:
     no_resets = "-p tcp --tcp-flags RST NONE"
     for port in traffic.mesh_ports:
         # The proxy treats a local handshake that does not complete immediately as refused.
-        yield f"OUTPUT -o lo -p tcp --tcp-flags SYN,RST NONE --sport {port}"
-        if kind in ("cut", "reset"):
-            yield f"INPUT -i lo {no_resets} --dport {port}"
-    if kind in ("cut", "reset"):
-        yield f"INPUT -i lo -m mark --mark {PROXY_MARK} {no_resets if kind == 'reset' else ''}"
+        sent = f"OUTPUT -o lo -p tcp --tcp-flags SYN,RST NONE --sport {port}"
+        yield from _directed(kind, sent, f"INPUT -i lo {no_resets} --dport {port}")
+    if kind in (*_TWO_WAY_KINDS, CUT_RECEIVED):
+        from_proxy = f"INPUT -i lo -m mark --mark {PROXY_MARK}"
+        if traffic.local_port:
+            yield f"{from_proxy} {no_resets} --dport {traffic.local_port}"
+        else:
+            yield f"{from_proxy} {no_resets if kind == 'reset' else ''}"
 
 
 def _normalized(label: str) -> str:

@@ -27,7 +27,7 @@ def isolate(
     own_names: the host names of the project's services, in lowercase.
     """
     group, service = workload.groups[0], workload.origin
-    workload.needs_preview_disks = sandbox is not None and sandbox.cuts_power
+    workload.needs_preview_disks = bool(sandbox and (sandbox.cuts_power or sandbox.fills_disks))
     if group.network == "host":
         raise service["network_mode"].error(
             f"would share the node's ports with other copies. {_OVERRIDE}"

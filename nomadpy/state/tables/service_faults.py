@@ -61,6 +61,8 @@ def would_mask(row: StoredFault, other: StoredFault) -> bool:
         return False
     if first.replica and second.replica and row.replica != other.replica:
         return False
+    if first.port and second.port and first.port != second.port:
+        return False
     if first.fault == second.fault == "dns":
         return True
     if "dns" in (first.fault, second.fault):

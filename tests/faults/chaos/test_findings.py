@@ -5,13 +5,14 @@ from xml.etree import ElementTree
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.faults.chaos.coverage import link_lines
+from nomadpy.faults.chaos.coverage import Coverage, link_lines
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.objectives import parse_objective
 from nomadpy.faults.chaos.outcome import FINISHED, Criteria, Outage, Outcome, Subject, TaskChange
 from nomadpy.faults.chaos.report import cells, html
 from nomadpy.faults.chaos.summary import judged, junit
 from nomadpy.faults.chaos.verdict import Strike, rows
+from nomadpy.faults.checkers.ledger import check_ledger
 from nomadpy.faults.checkers.result import Result
 from nomadpy.resilience.plan import survey as plan_survey
 from tests.support.faults.probe_calls import MS, make_call
@@ -262,6 +263,77 @@ def test_failures_from_a_concurrent_kill_do_not_show_that_a_dependency_is_used(f
     outcome.strikes.append(kill)
     outcome.criteria.subjects[kill.fault] = Subject("kill", "web")
     assert assess(outcome)[0].result == result
+
+
+@pytest.mark.parametrize("idle", ["freeze", "slow", "loss"])
+@pytest.mark.parametrize(("begin_ms", "end_ms"), [(0, 7000), (2000, 7000), (2000, 3000)])
+def test_an_unused_service_does_not_pass_because_a_concurrent_fault_was_noticed(
+    idle, begin_ms, end_ms
+):
+    outcome = run(failing(1000, 5000), "reset=db")
+    mailer = Strike(
+        fault=f"{idle}=mailer", begin_ns=begin_ms * MS, end_ns=end_ms * MS, effect="1 task"
+    )
+    outcome.strikes.append(mailer)
+    outcome.criteria.subjects[mailer.fault] = Subject(idle, "mailer")
+    assert [result.result for result in assess(outcome)] == ["passed", "not tested"]
+
+
+def test_requests_that_hung_before_a_second_fault_began_belong_to_the_first():
+    outcome = run(hanging)
+    kill = Strike(fault="kill=mailer", begin_ns=2000 * MS, end_ns=2100 * MS, effect="1 task killed")
+    outcome.strikes.append(kill)
+    outcome.criteria.subjects[kill.fault] = Subject("kill", "mailer")
+    coverage = Coverage(outcome)
+    assert list(map(coverage.reaches, outcome.criteria.subjects.values())) == [True, False]
+
+
+def test_a_port_that_no_request_needs_is_not_tested_although_its_service_is_probed():
+    for respond, result in ((make_call, "not tested"), (failing(1000, 5000), "passed")):
+        outcome = run(respond, "cut=web:9090")
+        outcome.criteria.subjects["cut=web:9090"] = Subject("cut", "web", port=9090)
+        assert assess(outcome)[0].result == result
+
+
+def test_a_full_volume_that_rejected_no_request_does_not_pass():
+    checks = [Result(checker="ledger", valid=True, summary="stored")]
+    assert assess(run(fault="volume-full=web", checks=checks))[0].result == "unverified"
+    assert assess(run(failing(2000, 5000), "volume-full=web", checks=checks))[0].result == "passed"
+
+
+@pytest.mark.parametrize(
+    "subject",
+    [
+        Subject("reset", "store.example:9000", caller="web", members=("web",)),
+        Subject("split", "web/db", members=("web", "db")),
+    ],
+)
+@pytest.mark.parametrize("copies", [0, 2])
+def test_bad_writes_are_readable_and_only_services_are_suspected_of_them(subject, copies):
+    def write(at):
+        call = make_call(at, probe="write")
+        return replace(call, invoke=replace(call.invoke, f="write", value=at))
+
+    outcome = run(write)
+    outcome.criteria.subjects["freeze=db"] = subject
+    stored = [at for at in range(0, 12_000, 100) if at != 2000] + [2000] * copies
+    outcome.checks.append(check_ledger(outcome.calls, stored))
+    (result,) = assess(outcome)
+    assert result.result == "failed"
+    assert set(result.suspects) <= set(subject.members)
+    fate = "is stored 2 times" if copies else "is missing"
+    assert outcome.checks[0].offending == [
+        f"ID 2000 was sent at 2.0 s, was acknowledged, and {fate}"
+    ]
+
+
+def test_an_outside_dependency_is_listed_until_a_fault_tests_it():
+    outcome = run(failing(1000, 5000))
+    criteria = replace(outcome.criteria, outside_links=(("web", "pay.example:443"),))
+    outcome = replace(outcome, criteria=criteria)
+    assert link_lines(outcome)[0] == "Not tested: web -> pay.example:443"
+    criteria.subjects["freeze=db"] = Subject("cut", "pay.example:443", caller="web")
+    assert link_lines(outcome) == ["Exercised: web -> pay.example:443"]
 
 
 @pytest.mark.parametrize(("has_ledger", "result"), [(False, "warning"), (True, "passed")])

@@ -19,7 +19,7 @@ from nomadpy.runtime.printable import one_line
 if TYPE_CHECKING:
     from nomadpy.models.faults import ServiceFaultSpec
 
-_SERVICE_FORMS = "kill=JOB, freeze=JOB, slow=200ms:JOB, loss=30%:JOB, cut=JOB, reset=JOB or dns=JOB"
+_SERVICE_FORMS = "kill=JOB, freeze=JOB, slow=200ms:JOB, loss=30%:JOB, cut=JOB, cut-to=JOB, cut-from=JOB, reset=JOB or dns=JOB"
 LENGTH = "NOMADPY_FAULT_S"
 """The environment variable that `nomadpy chaos` uses to pass the fault duration, in seconds."""
 LOOK_EVERY_S = 0.2
@@ -34,13 +34,17 @@ _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 @command(
     "operator fault [options] <fault>",
     "Inject a temporary fault into a service or node. The node reverts the fault when its timer expires.\n\n"
-    f"A service fault is one of {_SERVICE_FORMS}. Use JOB#INDEX for one replica, or CALLER/JOB for "
+    f"A service fault is one of {_SERVICE_FORMS}. Use JOB#INDEX for one replica, JOB:PORT for one port, or CALLER/JOB for "
     "one job's link to it. CALLER/HOST:PORT is a link to an outside dependency, and split=A+B/C partitions "
     "jobs or replicas into groups. Your token needs the alloc-lifecycle capability.\n\n"
     f"A node fault is one of {FORMS}. NODE can be `leader`. The cluster setting chaos.node_faults "
     "or the node's chaos block must allow it, and your token needs the inject-faults capability.",
     flags=(
-        text("for", "The fault's duration, from 1s to 5m. Defaults to 5s.", "duration"),
+        text(
+            "for",
+            "The fault's duration, from 1s to 5m. Defaults to 5s. With this flag, killed tasks stay down for that long.",
+            "duration",
+        ),
         Flag(
             "wait",
             "Wait for the fault to end, and print its effect. Pressing Ctrl-C stops the fault.",
@@ -52,6 +56,7 @@ _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 def fault(call: Call) -> int:
     """Inject a temporary fault into a service or node."""
     from nomadpy.api_client import faults
+    from nomadpy.models.faults import KILLING_KINDS
 
     words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
     duration_ns = parse_duration(words)
@@ -62,6 +67,8 @@ def fault(call: Call) -> int:
         for number in _STOPS:
             signal.signal(number, lambda received, _: signals.append(received))
     if spec := faults.parse(call.operand(), duration_ns):
+        if spec.fault in KILLING_KINDS and call.options.text("for"):
+            spec = faults.held_down(call.client, spec, warn)
         return _inject_into_service(call, spec, signals)
     fault = parse_fault(call.operand())
     if fault is None:
@@ -148,12 +155,15 @@ def _stop(call: Call, entry: Any) -> Any:
 
 
 def _target_of(entry: Any) -> str:
-    from nomadpy.models.faults import ServiceFaultSpec
+    from nomadpy.models.faults import ServiceFault
 
     if entry.get("Node"):
         return str(entry["Node"])
-    return ServiceFaultSpec(
-        job=entry["Job"], caller=entry["Caller"], replica=entry["Replica"]
+    return ServiceFault(
+        job=entry["Job"],
+        caller=entry["Caller"],
+        replica=entry["Replica"],
+        port=entry.get("Port", 0),
     ).target
 
 

@@ -15,6 +15,7 @@ from nomadpy.models.faults import (
     EXTENDED_FAULTS_FORMAT,
     NODE_FAULTS_SETTING,
     SERVICE_FAULTS_FORMAT,
+    TARGETED_FAULTS_FORMAT,
     NodeFault,
     StoredFault,
 )
@@ -131,7 +132,9 @@ class FaultEndpoints:
     def _new_fault(self, request: ServiceFaultWrite, fault_id: str) -> StoredFault:
         require_format("a fault on a service", SERVICE_FAULTS_FORMAT, self._core.log_format())
         row = new_fault(self._core.snapshot(), namespace_of(request), request.spec, fault_id)
-        if row.is_extended:
+        if row.is_targeted:
+            require_format("this fault", TARGETED_FAULTS_FORMAT, self._core.log_format())
+        elif row.is_extended:
             require_format("this fault", EXTENDED_FAULTS_FORMAT, self._core.log_format())
         return row
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from nomadpy.fsm.commands import ServiceFaultSet
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
 from nomadpy.models.faults import (
-    INSTANT_KINDS,
     SERVICE_START_S,
     FaultKey,
     ServiceFault,
@@ -108,7 +107,7 @@ class FaultKeeper(Duty):
                     raise _unconfirmed_error(status, "; ".join(status.errors))
                 raise _start_error(status)
             now_ns = self._core.clock.now_ns()
-            end_time = now_ns if status.fault in INSTANT_KINDS else now_ns + duration
+            end_time = now_ns if status.is_instant else now_ns + duration
             await self._store(row, replace(status, start_time=now_ns, end_time=end_time))
             return await self._sync(row.key)
 
@@ -238,6 +237,6 @@ def _require_started(status: ServiceFault) -> ServiceFault:
     if status.start_time:
         return status
     reason = "the first attempt failed, or the leader changed while the fault was starting"
-    if status.ended and status.fault not in INSTANT_KINDS:
+    if status.ended and not status.is_instant:
         raise ConflictError(f"{reason}; try again")
     raise _unconfirmed_error(status, reason)

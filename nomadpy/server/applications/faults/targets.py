@@ -5,14 +5,14 @@ from __future__ import annotations
 import itertools
 import re
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from nomadpy.config.addresses import is_ip
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.calls.service_faults import FaultDestination
 from nomadpy.models.faults import (
-    INSTANT_KINDS,
+    KILLING_KINDS,
     SERVICE_KINDS,
     SPLIT,
     FaultEffect,
@@ -22,11 +22,12 @@ from nomadpy.models.faults import (
     StoredFault,
     parse_endpoint,
     parse_groups,
+    split_port,
 )
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-from nomadpy.models.nodes.node import EXTENDED_FAULTS, FEATURES_ATTRIBUTE, Node
+from nomadpy.models.nodes.node import EXTENDED_FAULTS, FEATURES_ATTRIBUTE, TARGETED_FAULTS, Node
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
 from nomadpy.state.reads import Reads
@@ -46,17 +47,28 @@ def new_fault(state: Reads, namespace: str, spec: ServiceFaultSpec, fault_id: st
     if spec.fault == SPLIT:
         return StoredFault(status=status, groups=_groups(state, namespace, spec))
     if ":" in spec.job and state.job(namespace, spec.job) is None:
+        job_id, port = split_port(spec.job)
+        # On a link, a name with a dot is a host, even if a job is named after it.
+        if port and state.job(namespace, job_id) and not (spec.caller and "." in job_id):
+            return _on_port(state, replace(status, job=job_id, port=port))
         outside = _outside(spec)
         _member(state, namespace, ServiceFaultSpec(job=spec.caller))
         return StoredFault(status=status, outside=outside)
     return StoredFault(status=status, replica=_member(state, namespace, spec).replica)
 
 
+def _on_port(state: Reads, fault: ServiceFault) -> StoredFault:
+    if SERVICE_KINDS[fault.fault].family != "network" or fault.fault == "dns":
+        raise InvalidRequestError(f"{fault.fault} does not apply to a port; remove :{fault.port}")
+    return StoredFault(status=fault, replica=_member(state, fault.namespace, fault).replica)
+
+
 def _outside(spec: ServiceFaultSpec) -> tuple[str, int]:
     endpoint = parse_endpoint(spec.job)
     if endpoint is None or not spec.caller:
         raise InvalidRequestError(
-            f"write an outside dependency as CALLER/HOST:PORT, such as web/api.example.com:443; got {spec.target[:128]!r}"
+            "write a running job's port as JOB:PORT, and an outside dependency as CALLER/HOST:PORT, such as "
+            f"web/api.example.com:443; got {spec.target[:128]!r}"
         )
     if spec.fault == "dns" and is_ip(endpoint[0]):
         raise InvalidRequestError(f"dns does not apply to the address {endpoint[0]}; use its name")
@@ -117,6 +129,8 @@ def _member(state: Reads, namespace: str, spec: ServiceFaultSpec) -> FaultMember
 def can_inject(node: Node, row: StoredFault) -> bool:
     """Whether a node understands a fault. An older one would confirm it without injecting it."""
     features = (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
+    if row.is_targeted:
+        return TARGETED_FAULTS in features
     return not row.is_extended or EXTENDED_FAULTS in features
 
 
@@ -132,6 +146,8 @@ def destination_of(state: Reads, fault: ServiceFault, node_id: str) -> FaultDest
     job = state.job(fault.namespace, fault.job)
     if job is None or not fault.caller:
         return FaultDestination()
+    if fault.port:
+        return _port_destination(state, job, node_id, fault.port)
     return _job_destination(state, job, node_id)
 
 
@@ -175,8 +191,37 @@ def _job_destination(state: Reads, job: Job, node_id: str) -> FaultDestination:
     }
     for alloc in _live(state, job.namespace, job.id):
         endpoints |= _alloc_endpoints(state, alloc, node_id)
+    return _destination(state, job, blocks, services, endpoints)
+
+
+def _port_destination(state: Reads, job: Job, node_id: str, port: int) -> FaultDestination:
+    """Like `_job_destination`, but with only the ways that lead to the port on which the tasks listen."""
+    labels = {str(port)}
+    endpoints = set[tuple[str, int]]()
+    for alloc in _live(state, job.namespace, job.id):
+        own_addresses = (pair[0] for pair in _alloc_endpoints(state, alloc, node_id) if not pair[1])
+        endpoints |= {(address, port) for address in own_addresses}
+        mappings = alloc.allocated_resources.shared.ports if alloc.allocated_resources else None
+        for mapping in mappings or ():
+            if port == (mapping.to if mapping.to > 0 else mapping.value):
+                labels.add(mapping.label)
+                endpoints.add((mapping.host_ip, mapping.value))
+    all_blocks = services_of(job)
+    endpoints |= {(virtual_address(state, job.namespace, b.name), port) for b in all_blocks}
+    blocks = [block for block in all_blocks if block.port_label in labels]
+    return _destination(state, job, blocks, {block.name for block in blocks}, endpoints)
+
+
+def _destination(
+    state: Reads,
+    job: Job,
+    blocks: list[Service],
+    services: set[str],
+    endpoints: set[tuple[str, int]],
+) -> FaultDestination:
+    """Add the proxy ports of the service blocks, and the DNS labels of the services."""
     proxies = [block.proxy for block in blocks if block.proxy and block.proxy.port]
-    endpoints |= {
+    endpoints = endpoints | {
         ((node.attributes or {}).get("unique.network.ip-address", ""), proxy.port)
         for proxy in proxies
         if proxy.publish
@@ -198,7 +243,9 @@ def _validate(spec: ServiceFaultSpec) -> None:
             f'unknown fault "{spec.fault[:80]}": use one of {", ".join(SERVICE_KINDS)}'
         )
     parse_amount(spec.fault, spec.amount)
-    if spec.fault not in INSTANT_KINDS or spec.duration:
+    if spec.stays_down and spec.fault not in KILLING_KINDS:
+        raise InvalidRequestError(f"StaysDown applies only to {' and '.join(KILLING_KINDS)}")
+    if not spec.is_instant or spec.duration:
         check_duration(spec.duration)
     if not spec.job:
         raise InvalidRequestError("specify the job to inject the fault into")

@@ -256,10 +256,16 @@ async def set_features(world, features):
         await node.register(attributes=attributes)
 
 
-@pytest.mark.parametrize("text", ["cut=web/pay.example:443", "split=web/db", "power-cut=web"])
-async def test_the_newer_faults_need_format_14_and_upgraded_nodes(text):
-    async with cluster(log_formats=(1, 13)) as world:
-        with pytest.raises(InvalidRequestError, match="requires log format 14"):
+@pytest.mark.parametrize(
+    ("text", "log_format"),
+    [
+        *((text, 14) for text in ("cut=web/pay.example:443", "split=web/db", "power-cut=web")),
+        *((text, 15) for text in ("cut=web/db:5432", "cut-to=web", "volume-full=web")),
+    ],
+)
+async def test_the_newer_faults_need_their_log_format_and_upgraded_nodes(text, log_format):
+    async with cluster(log_formats=(1, log_format - 1)) as world:
+        with pytest.raises(InvalidRequestError, match=f"requires log format {log_format}"):
             await start(world, text)
     async with cluster() as world:
         await set_features(world, "")
@@ -295,6 +301,9 @@ async def test_malformed_groups_and_outside_dependencies_are_rejected():
             "cut=web/pay..example:443": "CALLER/HOST:PORT",
             "cut=web/192.0.2.999:443": "CALLER/HOST:PORT",
             "dns=web/[2001:db8::1]:443": "use its name",
+            "dns=web:53": "does not apply to a port",
+            "kill=web:80": "does not apply to a port",
+            "cut=web:65536": "JOB:PORT",
             "kill=web/pay.example:443": "does not apply to a link",
         }.items():
             with pytest.raises((InvalidRequestError, NotFoundError), match=message):

@@ -21,6 +21,7 @@ interface ServiceFault extends Common {
   Job: string;
   Caller: string;
   Replica: string;
+  Port?: number;
   EndTime: number;
 }
 
@@ -36,7 +37,7 @@ const onNode = (fault: NodeFault): Fault => ({ ...fault, target: fault.Node, sco
 const onService = (fault: ServiceFault): Fault => ({
   ...fault,
   Remaining: Math.max(0, Math.min(fault.Duration, fault.EndTime - Date.now() * 1e6)),
-  target: `${fault.Caller && `${fault.Caller} → `}${fault.Job}${fault.Replica && ` (replica ${fault.Replica})`}`,
+  target: `${fault.Caller && `${fault.Caller} → `}${fault.Job}${fault.Port ? `:${fault.Port}` : ""}${fault.Replica && ` (replica ${fault.Replica})`}`,
   scope: `Namespace ${fault.Namespace}`,
   url: withQuery(path`/v1/fault/${fault.ID}`, { namespace: fault.Namespace }),
 });
