@@ -69,7 +69,7 @@ NO_VERDICT = 3
         ),
         text(
             "recovery-timeout",
-            "How long to wait for recovery after a fault. Defaults to 1m with service or node faults.",
+            "How long to wait for recovery after a fault. Defaults to 1m with service faults, node faults or -invariant.",
             "duration",
         ),
         many(

@@ -62,7 +62,8 @@ def options_of(call: Call) -> Options:
     faults = _faults(options.many("fault-start"), options.many("fault-stop"))
     faults |= _node_faults(call, faults)
     limit_s, written = _seconds(call, "time-limit", 0.0), options.text("schedule")
-    if is_application or any(fault.own_timer for fault in faults.values()):
+    has_node_faults = any(fault.own_timer for fault in faults.values())
+    if is_application or has_node_faults or options.text("invariant"):
         recovery_s = RECOVERY_S
     else:
         recovery_s = 0.0 if limit_s and written else AFTER_LAST_S
