@@ -122,15 +122,18 @@ def release_stages(alloc_root: Path) -> None:
 
 
 @contextlib.contextmanager
-def opened_exactly(path: str, *, create: bool = False) -> Iterator[int]:
-    """Yield an O_PATH descriptor for an absolute path, failing at any symlink. create: missing parts become directories."""
+def opened_exactly(path: str, *, create: bool = False, mode: int = 0o755) -> Iterator[int]:
+    """Yield an O_PATH descriptor for an absolute path, failing at any symlink.
+
+    create: missing parts become directories with this mode.
+    """
     descriptor = os.open("/", os.O_PATH)
     try:
         for name in filter(None, path.split("/")):
             if create:
                 with contextlib.suppress(FileExistsError):
                     os.mkdir(name, 0o755, dir_fd=descriptor)
-                    _open_to_all(name, descriptor)
+                    _set_mode(name, descriptor, mode)
             parent = descriptor
             descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
             os.close(parent)
@@ -141,10 +144,10 @@ def opened_exactly(path: str, *, create: bool = False) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _open_to_all(name: str, parent: int) -> None:
-    """Set mode 0755 whatever the agent's umask is."""
+def _set_mode(name: str, parent: int, mode: int) -> None:
+    """Set the mode whatever the agent's umask is."""
     with open_fd(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent) as directory:
-        os.fchmod(directory, 0o755)
+        os.fchmod(directory, mode)
 
 
 def _create(path: str, *, is_directory: bool) -> None:

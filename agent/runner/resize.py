@@ -28,7 +28,8 @@ class _Size(msgspec.Struct, frozen=True):
     hard_limit: object = None
 
     def __str__(self) -> str:
-        limit = self.hard_limit or max(self.memory_max_mb, 0)
+        hard_limit = None if self.hard_limit == -1 else self.hard_limit
+        limit = hard_limit or max(self.memory_max_mb, 0)
         text = f"{self.cpu} MHz and {self.memory_mb} MiB"
         return f"{text}, with a limit of {limit} MiB" if limit else text
 

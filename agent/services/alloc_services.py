@@ -366,10 +366,23 @@ class AllocServices:
         record = self._all.first(spec)
         if spec.gate and self._was_serving(spec.task):
             return msgspec.structs.replace(record, status="success")
+        if spec.is_startup and self._has_outlived(spec):
+            return msgspec.structs.replace(record, status="success")
         if not spec.from_image:
             return record
         outcome = self._image_outcome(spec)
         return msgspec.structs.replace(record, status=outcome.status, outcome=outcome)
+
+    def _has_outlived(self, startup: CheckSpec) -> bool:
+        """Whether a task has passed its startup check before an agent restart, or else would have been restarted."""
+        uptime_s = self._clock.monotonic() - self._started_s(startup.task)
+        return self._has_target(startup.task) and uptime_s > startup.time_to_fail_s
+
+    def _awaits_startup(self, spec: CheckSpec) -> bool:
+        return not spec.is_startup and any(
+            check.spec.is_startup and check.spec.task == spec.task and not check.has_passed
+            for check in self._checks.values()
+        )
 
     def _was_serving(self, task: str) -> bool:
         """A running task keeps its traffic until the first probe after an agent restart or an in-place update."""
@@ -404,6 +417,7 @@ class AllocServices:
                 started_s=functools.partial(self._started_s, spec.task),
                 read=functools.partial(self._image_outcome, spec) if spec.from_image else None,
                 may_respond=lambda: bool(self._tasks),
+                is_held=functools.partial(self._awaits_startup, spec),
                 diagnose=self._describe_listeners,
                 namespace=subject.alloc.namespace,
                 pauses=lambda: [running.task.pause for running in self._tasks.values()],
@@ -412,6 +426,8 @@ class AllocServices:
             if identity not in self._checks
         }
         self._checks.update(new)
+        for check in new.values():
+            check.has_passed = check.spec.is_startup and check.record.status == "success"
         for check in new.values() if is_resuming else ():
             check.is_resuming = check.has_target() and check.started_s() < self._created_s
         self._all.start(new.values(), spread=is_resuming and not self._has_restarted)

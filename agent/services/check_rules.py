@@ -12,9 +12,10 @@ from typing import Literal
 import msgspec
 
 from nomadpy.agent.services.addresses import AddressError, Place, check_address, port_inside
-from nomadpy.agent.task_env import TaskEnvironment
+from nomadpy.agent.task_env import TaskEnvironment, group_of
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.catalog import CheckState, CheckStatus
+from nomadpy.models.jobs.lifecycle import STARTUP_CHECK
 from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck
 from nomadpy.runtime.units import SECOND
 
@@ -41,6 +42,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     address, port: the target. error: why it cannot run, or "". definition: the rest of the `check` block.
     inside: for a check with `expose`, the network namespace whose loopback address it connects to.
     from_image: whether it only follows the image's HEALTHCHECK. gate: see port_gates.py.
+    is_startup: whether it runs only until it passes, and its task's other checks wait for that.
     """
 
     id: str
@@ -55,6 +57,7 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     definition: ServiceCheck
     from_image: bool = False
     gate: Literal["", "optional", "required"] = ""
+    is_startup: bool = False
 
     @property
     def interval_s(self) -> float:
@@ -75,6 +78,12 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     def initial_delay_s(self) -> float:
         """Seconds after the task starts in which the check does not run."""
         return (self.definition.initial_delay or 0) / SECOND
+
+    @property
+    def time_to_fail_s(self) -> float:
+        """The longest time from the task's start until a check that never passes is critical."""
+        runs = max(1, self.definition.failures_before_critical)
+        return self.initial_delay_s + runs * (self.interval_s + self.timeout_s)
 
     @property
     def decides_health(self) -> bool:
@@ -150,6 +159,10 @@ def spec_of(
         provider=service.provider,
         inside=netns,
         definition=definition,
+        is_startup=any(
+            (spec.name, (spec.meta or {}).get(STARTUP_CHECK)) == (task, check.name)
+            for spec in group_of(alloc).tasks or ()
+        ),
     )
 
 

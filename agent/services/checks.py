@@ -65,6 +65,7 @@ class Check:
     running; failures count toward a restart only then. started_s: when the target last started, if that is not
     `began_s`. read: returns the result of a check that the driver runs. diagnose: describes what the target listens on.
     pauses: those of the allocation's tasks. may_respond: whether any of them is running; extra runs wait for that.
+    is_held: whether it must wait for its task's startup check.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class Check:
         pauses: Callable[[], list[TaskPause]] = list,
         namespace: str = "",
         may_respond: Callable[[], bool] = lambda: True,
+        is_held: Callable[[], bool] = lambda: False,
     ) -> None:
         self.namespace = namespace
         self.spec = spec
@@ -99,6 +101,7 @@ class Check:
         self.diagnose = diagnose
         self.pauses = pauses
         self.may_respond = may_respond
+        self.is_held = is_held
         self.diagnosis = ""
         self.diagnosed_s = began_s
         self.exhausted = ""
@@ -278,6 +281,14 @@ class Checks:
         if delay_s and started_s < (first_run_s := check.started_s() + delay_s):
             check.end_resuming()
             self._schedule(check, first_run_s)
+            return
+        if check.spec.is_startup and check.has_passed:
+            check.end_resuming()
+            self._schedule(check, started_s + check.spec.interval_s)
+            return
+        if check.is_held():
+            check.end_resuming()
+            self._schedule(check, started_s + SOON_S)
             return
         if started_s < check.regular_run_s and not check.may_respond():
             self._schedule(check, self._next_run_s(check))

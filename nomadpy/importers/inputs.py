@@ -12,7 +12,7 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.service_inputs import Fallbacks
 from nomadpy.importers.source import Field, field_of
 from nomadpy.importers.stack_storage import StackStorage
-from nomadpy.importers.target import Cluster, ImageSource
+from nomadpy.importers.target import Cluster, Destination, ImageSource
 from nomadpy.jobspec.parsing.document import read_yaml_documents
 from nomadpy.jobspec.parsing.parse import checked_json
 from nomadpy.runtime.errors import InvalidRequestError
@@ -84,6 +84,8 @@ class Inputs:
     on_read: Callable[[str, bytes, bool], None] = lambda _path, _data, _is_env_file: None
     """Called for each file whose contents are used."""
     sandbox: Sandbox | None = None
+    destination: Callable[[str, str], Destination] = lambda _name, _namespace: Destination()
+    """Returns what a Kubernetes stack with this name finds in a namespace."""
 
     def stack_name(self, first_job: str) -> str:
         """Return the stack's name, which defaults to that of the first file or job."""
@@ -124,9 +126,17 @@ class Inputs:
             raise InvalidRequestError(f"{path} {problem}") from problem
 
     def parse(
-        self, path: str, named_by: Field | None = None, tags: Sequence[str] = ()
+        self,
+        path: str,
+        named_by: Field | None = None,
+        tags: Sequence[str] = (),
+        *,
+        keep_repeats: bool = False,
     ) -> list[Field]:
-        """Parse a JSON or YAML file into one or more documents. tags: the custom YAML tags to accept."""
+        """Parse a JSON or YAML file into one or more documents.
+
+        tags: the custom YAML tags to accept. keep_repeats: whether a YAML key may be repeated; its last value wins.
+        """
         text = self.text(path, named_by)
         name = "standard input" if path == "-" else path
         if _is_json(text) or (text.strip() and path.lower().endswith(".json")):
@@ -136,15 +146,18 @@ class Inputs:
                     f"{name} is not a single JSON value; wrap multiple values in a list"
                 )
         else:
-            nodes = read_yaml_documents(text, name, tags)
+            nodes = read_yaml_documents(text, name, tags, keep_repeats=keep_repeats)
         if not nodes:
             raise InvalidRequestError(f"{name} is empty")
         return [field_of(node, name) for node in nodes]
 
-    def documents(self) -> list[Field]:
+    def documents(self, *, keep_repeats: bool = False) -> list[Field]:
         """Return the objects in all input files, flattening top-level lists, and include them in the report."""
         documents = [
-            document for path in self.paths for root in self.parse(path) for document in root.each()
+            document
+            for path in self.paths
+            for root in self.parse(path, keep_repeats=keep_repeats)
+            for document in root.each()
         ]
         self.reported += documents
         return documents

@@ -101,7 +101,7 @@ class Mount(NamedTuple):
     size_bytes: int = 0
     """The disk space that an `image` takes in the allocation."""
     subpath: str = ""
-    """The part of a volume to mount."""
+    """The part of a volume or scratch directory to mount."""
     replication: ReplicationPolicy | None = None
     """The volume's policy, if the files set one."""
     nfs_options: tuple[tuple[str, str], ...] = ()
@@ -137,7 +137,8 @@ class Check:
     port: a port label. restarts: whether `failures` consecutive failures after `grace_s` restart the task.
     start_period_s: how long failures are ignored, until the first success. delay_s: the time before the first run.
     successes: consecutive successes needed to pass. fails_update: whether `failures` failures fail a rollout.
-    starts_passing: whether the task gets traffic before the first result.
+    starts_passing: whether the task gets traffic before the first result. is_startup: whether it only has to pass once, before
+    the task's other checks run.
     """
 
     kind: str
@@ -156,6 +157,7 @@ class Check:
     successes: int = 1
     fails_update: bool = False
     starts_passing: bool = False
+    is_startup: bool = False
 
 
 class Restart(NamedTuple):

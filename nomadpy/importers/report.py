@@ -11,7 +11,7 @@ from difflib import get_close_matches
 from typing import NamedTuple
 
 from nomadpy.importers.compose.variables import UNSET
-from nomadpy.importers.source import Field
+from nomadpy.importers.source import BLOCKER, Field
 
 NOT_TAKEN = "not taken"
 CLOSED_PORT = (
@@ -23,7 +23,7 @@ _MAX_UNSET_NAMES = 10
 
 
 class Finding(NamedTuple):
-    """One line of the report. `kind` is "not taken" (printed as "not imported"), "differs" or "skipped"."""
+    """One line of the report. `kind` is "blocker", "not taken" (printed as "not imported"), "differs" or "skipped"."""
 
     place: str
     path: str
@@ -34,6 +34,11 @@ class Finding(NamedTuple):
     def key(self) -> str:
         """Identifies the finding, wherever in the file its field is."""
         return hashlib.sha256(ascii(self[1:]).encode()).hexdigest()[:8]
+
+    @property
+    def fails_strict(self) -> bool:
+        """Whether `-strict` rejects an import that has it."""
+        return self.kind in (BLOCKER, NOT_TAKEN)
 
     def __str__(self) -> str:
         kind = "not imported" if self.kind == NOT_TAKEN else self.kind
@@ -52,6 +57,11 @@ def findings(
     }
     collected = (item for document in documents for item in _within(document, set(), by_key))
     return list(dict.fromkeys(collected))
+
+
+def by_severity(report: Iterable[Finding]) -> list[Finding]:
+    """Put the blockers first, and then the fields that were not imported."""
+    return sorted(report, key=lambda finding: (finding.kind != BLOCKER, not finding.fails_strict))
 
 
 def condensed(report: list[Finding]) -> list[Finding]:

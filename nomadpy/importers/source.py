@@ -16,6 +16,8 @@ from nomadpy.runtime.units import SECOND
 
 T = TypeVar("T")
 
+BLOCKER = "blocker"
+"""The kind of remark for a difference that can stop an application or mix up its data."""
 MAX_NUMBER = 2**31 - 1
 _NUMBER = re.compile(r"[-+]?(\d{1,18}(\.\d*)?|\.\d+)([eE][-+]?\d{1,2})?", re.ASCII)
 _UNWRITABLE = re.compile("[\0\ud800-\udfff]")
@@ -184,6 +186,11 @@ class Field:
         if self:
             self.remarks.append(("differs", how))
 
+    def blocks(self, how: str) -> None:
+        """Like `differs`, for a difference that can stop the application or mix up its data."""
+        if self:
+            self.remarks.append((BLOCKER, how))
+
     def approximate(self, how: str) -> None:
         """Like `differs`, for a field whose value is not needed."""
         self.read = True
@@ -236,7 +243,14 @@ def field_of(node: Node, file: str, path: str = "", line: int = 0) -> Field:
     entries = {}
     for entry in node.entries:
         key = Field(entry.key, file, entry.place.line, path).text()
+        earlier = entries.get(key)
         entries[key] = field_of(entry.node, file, below(path, key), entry.place.line)
+        if earlier is not None and _contents(earlier) != _contents(entries[key]):
+            entries[key].differs(f"this value replaces another one on line {earlier.line}")
         entries[key].tag = entry.tag
         entries[key].is_unquoted = isinstance(entry.node, Scalar) and entry.node.is_unquoted
     return Field(entries, file, line, path)
+
+
+def _contents(field: Field) -> dict[str, str]:
+    return {part.path: part.written for part in field.walk()}

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from nomadpy.jobspec.data_mounts import DataMount
 from nomadpy.models.access.grant import (
     Grant,
 )
@@ -30,6 +32,19 @@ class Cluster(NamedTuple):
     grants: tuple[Grant, ...] = ()
     missing_options: frozenset[str] = frozenset()
     """The NEWER_OPTIONS that some node lacks."""
+
+
+class Destination(NamedTuple):
+    """A namespace as a Kubernetes stack finds it. The defaults describe a new one.
+
+    volumes: its host volumes, without instance indexes. mounts: those of the stack's jobs, by job. started: the stack's jobs that
+    have run. may_borrow: whether a task may use memory that it has not reserved.
+    """
+
+    volumes: frozenset[str] = frozenset()
+    mounts: Mapping[str, Sequence[DataMount]] = {}
+    started: frozenset[str] = frozenset()
+    may_borrow: bool = True
 
 
 class ImageSource(NamedTuple):

@@ -60,9 +60,9 @@ def test_only_the_hooks_of_an_install_or_upgrade_are_imported(hook, jobs):
     assert result.group().shutdown_delay == 7e9
 
 
-def test_a_service_account_with_a_role_is_reported_as_lost():
+def test_a_service_account_with_a_role_is_a_blocker():
     result = convert("kind: RoleBinding\nmetadata: {name: r}\nsubjects: [{name: web}]")
-    assert "Pod/web spec.serviceAccountName" in result.missing
+    assert result.blockers == ["Pod/web spec.serviceAccountName"]
 
 
 def test_a_port_with_two_targets_never_leads_to_the_wrong_one():

@@ -226,8 +226,8 @@ def test_an_ecs_container_that_waits_longer_here_is_reported() -> None:
             "kubernetes",
             POD
             % (
-                "volumeMounts: [{name: v, mountPath: /x, subPath: a/b}, {name: v, mountPath: /y, subPath: a-b}]",
-                "volumes: [{name: v, persistentVolumeClaim: {claimName: v}}]",
+                "volumeMounts: [{name: v, mountPath: /x}, {name: w, mountPath: /y}]",
+                "volumes: [{name: v, persistentVolumeClaim: {claimName: v.a-b}}, {name: w, persistentVolumeClaim: {claimName: v-a-b}}]",
             ),
             'the volume "v-a-b"',
         ),

@@ -11,6 +11,7 @@ from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.registry import convert
 from nomadpy.importers.report import NOT_TAKEN, Finding
+from nomadpy.importers.source import BLOCKER
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.interpolate import interpolate_value
 from nomadpy.jobspec.parsing.decode import decode
@@ -75,6 +76,11 @@ class Imported(NamedTuple):
     def missing(self) -> list[str]:
         """The paths that were not imported."""
         return [row.path for row in self.report if row.kind == NOT_TAKEN]
+
+    @property
+    def blockers(self) -> list[str]:
+        """The paths with a difference that can stop the application or mix up its data."""
+        return [row.path for row in self.report if row.kind == BLOCKER]
 
     def job(self, at: int = 0) -> Any:
         """Return a job as the servers would store it."""

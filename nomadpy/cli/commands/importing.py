@@ -32,6 +32,11 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
 from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.directory import current_stack
+from nomadpy.stacks.building.kubernetes import (
+    changed_credentials,
+    read_destination,
+    with_versioned_secrets,
+)
 from nomadpy.stacks.building.networking import use_host_ports, uses_network
 from nomadpy.stacks.building.sources import Sources, report_findings
 from nomadpy.stacks.cluster import describe, has_network
@@ -43,7 +48,10 @@ from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import check_earlier_failure
 
-STRICT = Flag("strict", "Exit with code 1 and make no changes if any field cannot be converted.")
+STRICT = Flag(
+    "strict",
+    "Exit with code 1 and make no changes if the report has a blocker or a field that cannot be converted.",
+)
 CLUSTER_NETWORK = Flag(
     "cluster-network",
     "Move an existing Kubernetes or Swarm stack to the cluster network, which replaces its "
@@ -161,10 +169,12 @@ def converted(
         raise UsageError(
             "-semantics must be compose or swarm, and applies only to the compose format"
         )
+    is_kubernetes = format_.lower() in ("kubernetes", "k8s")
     inputs.compose_semantics = semantics == "compose"
     if inputs.compose_semantics and call.options.on("apply"):
         inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
-    elif format_.lower() in ("kubernetes", "k8s") and call.options.on("apply"):
+    elif is_kubernetes and call.options.on("apply"):
+        inputs.destination = functools.cache(functools.partial(read_destination, call.client))
         if (network := has_network(call.client)) is None:
             warn(
                 "Cannot read the cluster network's status, which needs node:read, "
@@ -174,9 +184,7 @@ def converted(
     is_compose = ALIASES.get(format_.lower(), format_.lower()) == "compose"
     if call.options.on("map-host-dirs") and not is_compose:
         raise UsageError("-map-host-dirs applies only to the compose format")
-    if call.options.on("cluster-network") and not (
-        is_compose or format_.lower() in ("kubernetes", "k8s")
-    ):
+    if call.options.on("cluster-network") and not (is_compose or is_kubernetes):
         raise UsageError("-cluster-network applies only to the compose and kubernetes formats")
     inputs.joins_network = functools.cache(functools.partial(joins_network, call, live=live))
     if live and is_compose:
@@ -189,6 +197,9 @@ def converted(
         stack, report = convert(format_, inputs)
     except NomadError as error:
         raise CliError(f"Error importing: {error.message}") from error
+    if live and is_kubernetes:
+        show_report(call, [*changed_credentials(call.client, stack), *report])
+        return with_versioned_secrets(call.client, stack)
     show_report(call, report)
     return stack
 
@@ -245,7 +256,7 @@ def joins_network(call: Call, name: str, namespaces: tuple[str, ...], *, live: b
 
 
 def show_report(call: Call, report: list[Finding]) -> None:
-    """Print the report. With -strict, raise CliError if any field was not converted."""
+    """Print the report. With -strict, raise CliError for a blocker or a field that was not converted."""
     report_findings(report, warn, strict=call.options.on("strict"))
 
 

@@ -226,7 +226,7 @@ class Unit:
 def memory_mb(task: Field) -> tuple[int, int]:
     """The reservation, and the limit or 0."""
     reserved = task["Resources"]["MemoryMB"].integer()
-    limit_mb = task["Config"]["memory_hard_limit"].integer() or task["Resources"][
+    limit_mb = task["Config"]["memory_hard_limit"].integer(least=-1) or task["Resources"][
         "MemoryMaxMB"
     ].integer(least=-1)
     return reserved, 0 if limit_mb < 0 else max(limit_mb, reserved)

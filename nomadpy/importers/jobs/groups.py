@@ -11,7 +11,14 @@ from nomadpy.importers.docker import MAX_KILL_TIMEOUT_S
 from nomadpy.importers.jobs.csi_volumes import ATTACHMENT
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim, duration
 from nomadpy.importers.jobs.names import Names, member_service
-from nomadpy.importers.jobs.tasks import VOLUME_KINDS, Variables, restart_block, task_block
+from nomadpy.importers.jobs.tasks import (
+    VOLUME_KINDS,
+    Variables,
+    restart_block,
+    scratch_directories,
+    startup_check_name,
+    task_block,
+)
 from nomadpy.importers.model import (
     MIB,
     Check,
@@ -25,6 +32,7 @@ from nomadpy.importers.model import (
     reference,
     slug,
 )
+from nomadpy.models.allocations.reserved_directories import SCRATCH_DIR
 from nomadpy.models.network.ingress import PARTIAL_SEGMENTS_TAG
 from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.models.network.policy import FALLBACK_TAG
@@ -34,7 +42,10 @@ from nomadpy.models.nodes.node import (
     FEATURES_ATTRIBUTE,
     ORDERED_PRESTART,
     REDIRECTED_UPSTREAMS,
+    SCRATCH_DIRECTORIES,
     SEEDED_VOLUMES,
+    STARTUP_CHECKS,
+    UNLIMITED_MEMORY,
     VOLUME_SUBPATHS,
 )
 
@@ -103,6 +114,12 @@ def _agent_features(group: Group, workload: Workload, names: Names) -> list[Rule
         needed.append(SEEDED_VOLUMES)
     if any(mount.subpath for task in group.containers for mount in task.mounts):
         needed.append(VOLUME_SUBPATHS)
+    if any(path.startswith(SCRATCH_DIR) for path in scratch_directories(group).values()):
+        needed.append(SCRATCH_DIRECTORIES)
+    if any(check.is_startup for task in group.containers for check in task.checks):
+        needed.append(STARTUP_CHECKS)
+    if any(task.options.get("memory_hard_limit") == -1 for task in group.containers):
+        needed.append(UNLIMITED_MEMORY)
     if workload.in_cluster_network:
         needed.append(CLUSTER_NAMES)
     if names.upstreams:
@@ -141,7 +158,8 @@ def _update(update: Update, group: Group, *, everywhere: bool) -> Block:
         min_healthy_time=duration(max(1, update.healthy_s)),
     )
     graces = (
-        check.grace_s + (check.failures * check.interval_s if check.fails_update else 0)
+        check.grace_s
+        + (check.failures * check.interval_s if check.fails_update or check.is_startup else 0)
         for task in group.containers
         for check in task.checks
     )
@@ -299,7 +317,7 @@ def _upstreams(name: str, namespace: str, names: Names) -> Block:
 def _check(check: Check, task: str, number: int, *, restarts: bool) -> Block:
     block = Block(
         "check",
-        name=f"{task}-{number}",
+        name=startup_check_name(task) if check.is_startup else f"{task}-{number}",
         type=check.kind,
         task=task,
         port=check.port,

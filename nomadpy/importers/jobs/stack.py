@@ -12,7 +12,7 @@ from nomadpy.importers.jobs.csi_volumes import NeededVolume, csi_volumes
 from nomadpy.importers.jobs.groups import group_block
 from nomadpy.importers.jobs.hcl_text import Block, duration
 from nomadpy.importers.jobs.names import Route, names_for, routes_of
-from nomadpy.importers.jobs.tasks import OPEN_FOLDERS, Variables, scratch_names
+from nomadpy.importers.jobs.tasks import Variables
 from nomadpy.importers.jobs.volumes import VolumeSet, volume_sets
 from nomadpy.importers.model import Workload
 from nomadpy.importers.stack_storage import StackStorage
@@ -144,10 +144,6 @@ def _adapt(workload: Workload) -> None:
             group.spreads, group.rules = [], [rule for rule in group.rules if not rule.weight]
             workload.origin.differs(
                 "the job runs on every node, so placement preferences are omitted"
-            )
-        if extra_dirs := scratch_names(group)[len(OPEN_FOLDERS) :]:
-            workload.origin.differs(
-                f"only root can write to these directories: {', '.join(extra_dirs)}"
             )
 
 

@@ -23,7 +23,8 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.jobspec.docker_needs import nfs_volume
-from nomadpy.models.jobs.lifecycle import START_AFTER
+from nomadpy.models.allocations.reserved_directories import SCRATCH_DIR
+from nomadpy.models.jobs.lifecycle import START_AFTER, STARTUP_CHECK
 from nomadpy.models.jobs.resources import NOMINAL_SHARE
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -90,7 +91,7 @@ def task_block(
         leader=container.leader or None,
         kill_signal=container.stop_signal or ("" if container.image else "SIGTERM"),
         kill_timeout=None if wait_s is None else duration(wait_s),
-        meta=container.meta | ({START_AFTER: " ".join(container.after)} if container.after else {}),
+        meta=_meta(container),
         env=container.env,
     )
     if container.has_token:
@@ -125,6 +126,20 @@ def task_block(
         task.blocks.append(restart_block(container.restart))
     task.blocks.append(_resources(container))
     return task
+
+
+def startup_check_name(task: str) -> str:
+    """Return the name of a task's startup check."""
+    return f"{task}-startup"
+
+
+def _meta(container: Container) -> dict[str, str]:
+    meta = dict(container.meta)
+    if container.after:
+        meta[START_AFTER] = " ".join(container.after)
+    if any(check.is_startup for check in container.checks):
+        meta[STARTUP_CHECK] = startup_check_name(container.name)
+    return meta
 
 
 def restart_block(restart: Restart) -> Block:
@@ -173,7 +188,7 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
     for mount in container.mounts:
         if mount.kind == "image":
             config.add("image_mount", image=mount.source, target=mount.target, file=mount.file)
-        elif mount.subpath:
+        elif mount.subpath and mount.kind != "scratch":
             config.add("volume_subpath", target=mount.target, path=mount.subpath)
     return config
 
@@ -201,15 +216,27 @@ def scratch_names(group: Group) -> list[str]:
     return list(dict.fromkeys(mount.source for mount in mounts if mount.kind == "scratch"))
 
 
+def scratch_directories(group: Group) -> dict[str, str]:
+    """Return where each shared directory is in the allocation. Any client can run a group that needs only OPEN_FOLDERS."""
+    mounts = [mount for container in group.containers for mount in container.mounts]
+    divided = {mount.source for mount in mounts if mount.subpath}
+    names = scratch_names(group)
+    whole = (name for name in names if name not in divided)
+    paths = {name: f"{SCRATCH_DIR}/{identifier(name)}" for name in names}
+    return paths | {
+        name: f"alloc/{folder}" for name, folder in zip(whole, OPEN_FOLDERS, strict=False)
+    }
+
+
 def _binds(container: Container, group: Group) -> list[str]:
-    directories = dict(zip(scratch_names(group), OPEN_FOLDERS, strict=False))
+    directories = scratch_directories(group)
     binds = list(dict.fromkeys(_file_bind(file, at) for at, file in enumerate(container.files)))
     for mount in container.mounts:
         if mount.kind in ("host", "sandbox"):
             binds.append((mount.source, mount.target, mount.read_only))
         elif mount.kind == "scratch":
-            directory = directories.get(mount.source) or slug("scratch", identifier(mount.source))
-            binds.append((f"../alloc/{directory}", mount.target, mount.read_only))
+            source = posixpath.join("..", directories[mount.source], mount.subpath).rstrip("/")
+            binds.append((source, mount.target, mount.read_only))
     for source, target, _ in binds:
         if ":" in source + target:
             raise InvalidRequestError(f"invalid mount {target}: mount paths cannot contain a colon")
@@ -223,8 +250,9 @@ def _file_bind(file: File, number: int) -> tuple[str, str, bool]:
 
 
 def _copy_directory(mount: Mount) -> str:
-    """The secrets directory is private, but too small to write to."""
-    return f"{'secrets' if mount.read_only else 'local'}/{slug('dir', identifier(mount.target))}"
+    """The secrets directory is private, but too small to write to, and its files cannot be executed."""
+    is_private = mount.read_only and mount.kind != "sandbox"
+    return f"{'secrets' if is_private else 'local'}/{slug('dir', identifier(mount.target))}"
 
 
 def _destination(file: File, number: int) -> str:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 
-from nomadpy.importers.kubernetes.objects import Objects, name_of
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.source import Field
 
 _DESCRIPTIVE = re.compile(
     r"((meta\.)?helm\.sh|(kubectl|deployment|app)\.kubernetes\.io|cluster-autoscaler\.kubernetes\.io)/.*"
     r"|kompose\..*|(kubernetes\.io/)?(description|change-cause)"
+    r"|service\.alpha\.kubernetes\.io/tolerate-unready-endpoints"
 )
 _CHECKSUM = re.compile(r"checksum|[-/]hash$|^rollme$", re.IGNORECASE)
 _RETENTION = (
@@ -31,6 +31,8 @@ def account_for_metadata(metadata: Field) -> None:
             annotation.read = True
         elif name.startswith("prometheus.io/"):
             annotation.omit("only Prometheus reads it; use its Nomad service discovery instead")
+        elif "/" not in name and not (annotation.read or _CHECKSUM.search(name)):
+            annotation.omit("an annotation without a prefix is private to its author")
 
 
 def account_for_pod(pod: Pod, *controllers: Field) -> None:
@@ -39,24 +41,10 @@ def account_for_pod(pod: Pod, *controllers: Field) -> None:
         field.approximate("retention is controlled by the servers' garbage collection settings")
     account_for_metadata(pod.metadata)
     _add_checksums(pod)
-    if pod.spec["tolerations"].value:
-        pod.spec["tolerations"].omit("nodes have no taints; use node pools to separate jobs")
-    containers = (*pod.spec["containers"], *pod.spec["initContainers"])
-    mounted = {mount["name"].text() for spec in containers for mount in spec["volumeMounts"]}
+    mounted = {mount["name"].text() for mount in pod.mounts}
     for volume in pod.spec["volumes"]:
         if volume["name"].text() not in mounted:
             volume.omit("no container mounts it")
-    name = str((pod.spec["serviceAccountName"] or pod.spec["serviceAccount"]).value or "default")
-    if not _has_permissions(pod.objects, pod.namespace, name):
-        pod.spec.ignore("serviceAccountName", "serviceAccount", "automountServiceAccountToken")
-
-
-def account_for_service_accounts(objects: Objects) -> None:
-    """An account without a role is only a name. Its annotations and pull secrets stay in the report."""
-    for account in objects.peek("ServiceAccount"):
-        if not _has_permissions(objects, objects.namespace(account), name_of(account)):
-            objects.use(account)
-            account.ignore("automountServiceAccountToken")
 
 
 def _add_checksums(pod: Pod) -> None:
@@ -71,13 +59,3 @@ def _add_checksums(pod: Pod) -> None:
             annotation.approximate(
                 "tasks restart when their files or ConfigMaps change, but not when only this does"
             )
-
-
-def _has_permissions(objects: Objects, namespace: str, name: str) -> bool:
-    """An account that the files do not define may have any."""
-    bindings = (*objects.peek("RoleBinding"), *objects.peek("ClusterRoleBinding"))
-    if any(field.value == name for binding in bindings for field in binding["subjects"].walk()):
-        return True
-    accounts = objects.peek("ServiceAccount")
-    defined = {(objects.namespace(account), name_of(account)) for account in accounts}
-    return name != "default" and (namespace, name) not in defined

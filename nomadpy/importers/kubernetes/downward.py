@@ -10,6 +10,8 @@ from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.model import reference
 from nomadpy.importers.source import Field
 
+_CAPACITIES = {"cpu": "attr.cpu.numcores", "memory": "attr.memory.totalbytes"}
+
 
 def fact(pod: Pod, origin: Field, container: Field) -> str | None:
     """Return the value of a `fieldRef` or `resourceFieldRef`, or None if tasks have no equivalent."""
@@ -30,26 +32,29 @@ def fact(pod: Pod, origin: Field, container: Field) -> str | None:
             items = pod.metadata[name].mapping()
             if path == prefix:
                 return "\n".join(f"{key}={json.dumps(items[key])}" for key in sorted(items))
+            items |= pod.instance_metadata
             return items.get(path.removeprefix(f"{prefix}['").removesuffix("']"), "")
     return {
         "metadata.name": group.hostname or f"{group.name}-{reference('NOMAD_SHORT_ALLOC_ID')}",
         "metadata.namespace": reference("NOMAD_NAMESPACE"),
         "metadata.uid": reference("NOMAD_ALLOC_ID"),
+        "spec.serviceAccountName": pod.spec["serviceAccountName"].text() or "default",
         "spec.nodeName": reference("node.unique.name"),
         **dict.fromkeys(("status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"), node),
     }.get(path)
 
 
 def _resource(pod: Pod, source: Field, container: Field) -> str | None:
-    """An unset limit means the node's capacity, which is unknown at import time."""
+    """An unset limit means the node's capacity, which can be referred to but not divided."""
     if name := source["containerName"].text():
-        known = (*pod.spec["containers"], *pod.spec["initContainers"])
         container = next(
-            (candidate for candidate in known if candidate["name"].text() == name), container
+            (candidate for candidate in pod.containers if candidate["name"].text() == name),
+            container,
         )
     kind, _, resource = source["resource"].required().partition(".")
     resources = container["resources"]
     amount = resources[kind][resource] or resources["limits"][resource]
     if not amount and kind != "requests":
-        return None
+        is_whole = quantity(source["divisor"]) in (0, 1) and resource in _CAPACITIES
+        return reference(_CAPACITIES[resource]) if is_whole else None
     return str(math.ceil(round(quantity(amount) / (quantity(source["divisor"]) or 1), 6)))

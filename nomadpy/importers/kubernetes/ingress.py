@@ -74,15 +74,35 @@ def _unknown_protection(spec: Field, annotations: Field) -> str:
 def _blocked(
     ingress: Field, rule: Field, path: Field, targets: Targets, *, may_restrict: bool
 ) -> BlockedRoute:
-    text, kind = path["path"].text() or "/", path["pathType"].text()
-    prefix = enclosing_prefix(rule["host"].text(), text)
+    return blocked_path(
+        ingress,
+        rule["host"].text(),
+        path["path"].text() or "/",
+        path["pathType"].text(),
+        _endpoints(path["backend"], targets),
+        targets,
+        may_restrict=may_restrict,
+    )
+
+
+def blocked_path(
+    origin: Field,
+    host: str,
+    text: str,
+    kind: str,
+    endpoints: list[Endpoint],
+    targets: Targets,
+    *,
+    may_restrict: bool,
+) -> BlockedRoute:
+    """Describe a path that is not imported. kind: its `pathType`. endpoints: where it led."""
+    prefix = enclosing_prefix(host, text)
     if is_valid_path(text) and kind in ("Exact", "Prefix"):
         prefix = prefix + EXACT if kind == "Exact" else f"{prefix.rstrip('/')}/"
-    endpoints = _endpoints(path["backend"], targets)
     groups = [pod.group for _, pod in targets]
     selected = [group for group in groups if any(end in endpoints for end in group.endpoints)]
     return BlockedRoute(
-        ingress,
+        origin,
         [BlockedPrefix(prefix, may_restrict, is_estimate=not is_valid_path(text))],
         application=[endpoint for group in selected for endpoint in group.endpoints],
         targets=lambda: endpoints,
@@ -115,6 +135,11 @@ def _endpoints(backend: Field, targets: Targets) -> list[Endpoint]:
     name = (backend["service"]["name"] or backend["serviceName"]).text()
     port = backend["service"]["port"]
     requested = (port["number"] or port["name"] or backend["servicePort"]).text()
+    return service_endpoints(name, requested, targets)
+
+
+def service_endpoints(name: str, requested: str, targets: Targets) -> list[Endpoint]:
+    """Return the endpoints of a Service's port. requested: the port's number or name."""
     return [
         endpoint
         for _, pod in targets

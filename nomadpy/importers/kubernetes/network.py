@@ -5,7 +5,7 @@ from __future__ import annotations
 from nomadpy.importers.kubernetes.objects import name_of
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.services import Targets
-from nomadpy.importers.model import DRAIN_S, Endpoint, Group, NetworkPolicy, Rule, slug
+from nomadpy.importers.model import DRAIN_S, Endpoint, Group, NetworkPolicy, Rule, reference, slug
 from nomadpy.importers.source import Field
 from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE
 from nomadpy.models.network.service_tags import (
@@ -43,6 +43,7 @@ def join_network(targets: Targets) -> None:
             group.dns_searches.insert(0, f"{pod.namespace.lower()}.svc.{_DOMAIN}")
         group.dns_searches += pod.spec["dnsConfig"]["searches"].texts()
         group.dns_options = [_NDOTS, *map(_dns_option, pod.spec["dnsConfig"]["options"])]
+        _add_qualified_name(pod)
         _remove_host_ports(group)
         group.endpoints = [
             endpoint
@@ -54,6 +55,15 @@ def join_network(targets: Targets) -> None:
         elif not group.endpoints and any(container.checks for container in group.containers):
             # Under the job's name, the checks' service could join a Service that does not select it.
             group.endpoints = [Endpoint(slug(workload.id, "probes", longest=63), "")]
+
+
+def _add_qualified_name(pod: Pod) -> None:
+    """List the pod's full name first in /etc/hosts, where `hostname -f` finds it. Clustered applications advertise it."""
+    hostname, subdomain = pod.group.hostname, pod.subdomain or pod.spec["subdomain"].text()
+    if hostname and subdomain:
+        names = f"{hostname}.{subdomain}.{pod.namespace}.svc.cluster.local {hostname}"
+        for container in pod.group.containers:
+            container.options["extra_hosts"].append(f"{names}:{reference('NOMAD_ALLOC_IP')}")
 
 
 def _report_isolation(pod: Pod) -> None:

@@ -15,14 +15,22 @@ _QUANTITY = re.compile(
 _UNITS = {"": 1, "m": 1e-3, "k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 _UNITS |= {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40}
 _DEPLOY_HOOKS = ("pre-install", "post-install", "pre-upgrade", "post-upgrade")
-_UNUSED = {
-    **dict.fromkeys(
-        ("ConfigMap", "Secret", "PersistentVolumeClaim"), "no pod in the imported files uses it"
-    ),
+_WITHOUT_EFFECT = {
+    **dict.fromkeys(("ConfigMap", "Secret"), "no pod in the imported files uses it"),
     **dict.fromkeys(
         ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
         "it grants access to the Kubernetes API, which does not exist here",
     ),
+    **dict.fromkeys(
+        ("ServiceMonitor", "PodMonitor", "PrometheusRule"),
+        "only Prometheus reads it; use its Nomad service discovery instead",
+    ),
+    "PodSecurityPolicy": "the nodes' settings and the stack's grants decide what containers may do",
+    "PriorityClass": "set priority in the job",
+    "Gateway": "the cluster's ingress serves the routes, with automatic certificates",
+}
+_UNUSED = {
+    "PersistentVolumeClaim": "no pod in the imported files uses it",
     **dict.fromkeys(
         ("PersistentVolume", "StorageClass"),
         "it is imported only if it names a CSI driver and a claim in the imported files uses it",
@@ -37,7 +45,7 @@ class Objects:
         self._namespace = inputs.namespace or "default"
         self._all: dict[tuple[str, str, str], Field] = {}
         self._used: set[Field] = set()
-        for document in inputs.documents():
+        for document in inputs.documents(keep_repeats=True):
             self._add(document)
 
     def _add(self, document: Field) -> None:
@@ -54,12 +62,9 @@ class Objects:
         start = len(document.path)
         for field in document.walk():
             field.path = f"{kind}/{name} {field.path[start:].lstrip('.')}".strip()
-        if hooks := _helm_hooks(metadata):
-            if hooks.isdisjoint(_DEPLOY_HOOKS):
-                document.omit("Helm does not create this hook when it installs or upgrades a chart")
-                return
-            if kind in ("Job", "Pod"):
-                document.differs("the hook runs alongside the other jobs, not before or after them")
+        if (hooks := helm_hooks(metadata)) and hooks.isdisjoint(_DEPLOY_HOOKS):
+            document.omit("Helm does not create this hook when it installs or upgrades a chart")
+            return
         first = self._all.setdefault((kind, self.namespace(document), name), document)
         if first is not document:
             raise document.error(f"is also defined at {first.place}; remove one")
@@ -77,6 +82,10 @@ class Objects:
     def peek(self, kind: str) -> list[Field]:
         """Return the objects of a kind without marking them as used."""
         return [manifest for key, manifest in self._all.items() if key[0] == kind]
+
+    def policies(self) -> list[Field]:
+        """Return the objects that can attach to a gateway or a route."""
+        return [manifest for key, manifest in self._all.items() if key[0].endswith("Policy")]
 
     def use(self, document: Field) -> None:
         """Mark an object as used."""
@@ -96,11 +105,21 @@ class Objects:
     def report_unused(self) -> None:
         """Report every object that nothing references."""
         for (kind, _, _), manifest in self._all.items():
-            if manifest not in self._used:
+            if manifest in self._used:
+                continue
+            group = str(manifest["apiVersion"].value).partition("/")[0]
+            if kind in _WITHOUT_EFFECT:
+                manifest.omit(_WITHOUT_EFFECT[kind])
+            elif "." in group and not group.endswith(".k8s.io"):
+                manifest.skip(
+                    "this kind needs an operator, which cannot run without the Kubernetes API"
+                )
+            else:
                 manifest.skip(_UNUSED.get(kind, "this kind is not supported"))
 
 
-def _helm_hooks(metadata: Field) -> set[str]:
+def helm_hooks(metadata: Field) -> set[str]:
+    """Return the occasions on which Helm creates an object, or none if it is not a hook."""
     annotations = metadata["annotations"].value
     hook = annotations.get("helm.sh/hook") if isinstance(annotations, dict) else None
     return set(hook.text().lower().replace(",", " ").split()) if hook and hook.is_text else set()

@@ -38,10 +38,26 @@ def add_placement(spec: Field, group: Group, labels: dict[str, str]) -> None:
             group.rules.append(DISTINCT_HOSTS if by_host else Rule(key, "distinct_property", "1"))
     for entry in anti_affinity[_PREFERRED]:
         entry.ignore("weight")
-        group.spreads += filter(None, [_topology(entry["podAffinityTerm"], labels)])
+        _add_spread(entry["podAffinityTerm"], group, labels)
+    for entry in spec["affinity"]["podAffinity"][_PREFERRED]:
+        entry.approximate("jobs are placed without regard to each other")
     for entry in spec["topologySpreadConstraints"]:
         entry.accept(maxSkew="1", whenUnsatisfiable="ScheduleAnyway")
-        group.spreads += filter(None, [_topology(entry, labels)])
+        if _add_spread(entry, group, labels) and not all(
+            part.read or part.asked for part in entry.children()
+        ):
+            entry.approximate(
+                "spreading is a preference for an even distribution, not a requirement"
+            )
+
+
+def _add_spread(term: Field, group: Group, labels: dict[str, str]) -> bool:
+    """Return whether the term is about the pod's own instances."""
+    if not selects(term["labelSelector"], labels):
+        term.approximate("jobs are placed without regard to each other")
+        return False
+    group.spreads.append(_topology(term, labels))
+    return True
 
 
 def _attribute(label: str) -> str:
@@ -50,6 +66,8 @@ def _attribute(label: str) -> str:
 
 def _topology(term: Field, labels: dict[str, str]) -> str:
     if selects(term["labelSelector"], labels):
+        for key in ("namespaces", "namespaceSelector", "matchLabelKeys", "mismatchLabelKeys"):
+            term[key].approximate("the rule applies to all instances of this job, and to no others")
         return _attribute(term["topologyKey"].required())
     term.skip("anti-affinity is supported only between instances of the same job")
     return ""

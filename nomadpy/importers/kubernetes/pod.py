@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from nomadpy.importers.kubernetes.objects import Objects, data_of
 from nomadpy.importers.model import Endpoint, Group, Secret
 from nomadpy.importers.source import Field
+from nomadpy.importers.target import Destination
 
 
 @dataclass
@@ -31,6 +32,20 @@ class Pod:
     """The Services that select it, with their ports by SRV name."""
     subdomain: str = ""
     """The Service that governs its StatefulSet."""
+    destination: Destination = field(default_factory=Destination)
+    needs_api: bool = False
+    instance_metadata: dict[str, str] = field(default_factory=dict)
+    """The labels and annotations that its controller gives each pod."""
+
+    @property
+    def containers(self) -> list[Field]:
+        """Its containers and init containers."""
+        return [*self.spec["containers"], *self.spec["initContainers"]]
+
+    @property
+    def mounts(self) -> list[Field]:
+        """The `volumeMounts` of all containers."""
+        return [mount for container in self.containers for mount in container["volumeMounts"]]
 
     def port(self, port: Field) -> str:
         """Return the label for a port number or name."""
@@ -51,7 +66,7 @@ class Pod:
         prefix = name.replace("-", "_")
         if document is None:
             if optional:
-                source.skip(f"this optional {kind} is not in the imported files")
+                source.approximate(f"this optional {kind} is not in the imported files")
                 return {}
             if not keys:
                 raise source.error(

@@ -1,57 +1,112 @@
-"""Convert a pod spec to a group: containers, ports, resources, and probes."""
+"""Convert a pod spec to a group: containers, ports, resources, and security settings."""
 
 from __future__ import annotations
 
-import re
-
-from nomadpy.importers.check_delay import capped_delay_s
 from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.pod_data import add_environment, add_mounts, expand
-from nomadpy.importers.model import MIB, Check, Container, slug
+from nomadpy.importers.kubernetes.probes import add_hooks, add_probes
+from nomadpy.importers.model import MIB, Container, Rule, reference, slug
 from nomadpy.importers.source import Field
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, SHARED_PROCESSES
 
-_SLEEP = re.compile(
-    r"(?:(?:/usr)?(?:/bin/)?(?:ba)?sh -c )?(?:/usr)?(?:/bin/)?sleep ([0-9]{1,5})s?;?"
-)
+_IDLE_RESERVATION_MB = 64
+"""Kubernetes reserves nothing for a container without a request, but every task reserves some memory."""
+_DEFAULT_MEMORY_MB = 300
 
 
 def read_pod(pod: Pod) -> None:
     """Fill the pod's group."""
     spec, group = pod.spec, pod.group
-    spec.accept(
-        dnsPolicy="ClusterFirst",
-        schedulerName="default-scheduler",
-        automountServiceAccountToken="false",
-        hostPID="false",
-        hostIPC="false",
-        hostUsers="true",
-        shareProcessNamespace="false",
-        priorityClassName="",
-    )
+    _account_for_settings(pod)
     if spec["hostNetwork"].flag():
         group.network, group.hostname = "host", ""
-        spec["hostNetwork"].differs("service names do not resolve in host network mode")
+        if spec["dnsPolicy"].text() == "ClusterFirstWithHostNet":
+            spec["dnsPolicy"].blocks("service names do not resolve in host network mode")
     else:
-        group.hostname = group.hostname or spec["hostname"].text()
+        group.hostname = (
+            spec["hostnameOverride"].text() or group.hostname or spec["hostname"].text()
+        )
     if not list(spec["containers"]):
         raise spec["containers"].error("is missing")
-    for port in (
-        port
-        for container_spec in (*spec["containers"], *spec["initContainers"])
-        for port in container_spec["ports"]
-    ):
-        _add_port(pod, port)
+    for container_spec in pod.containers:
+        for port in container_spec["ports"]:
+            _add_port(pod, port)
     for container_spec in spec["initContainers"]:
-        container = _container(pod, container_spec)
+        is_sidecar = container_spec["restartPolicy"].choice({"Always": True}, False)
+        container = _container(pod, container_spec, is_sidecar=is_sidecar)
         container.stage = "prestart"
-        container.sidecar = container_spec["restartPolicy"].choice({"Always": True}, False)
         container.after = [before.name for before in group.containers[-1:]]
         group.containers.append(container)
     group.containers += [_container(pod, container_spec) for container_spec in spec["containers"]]
+    _share_processes(pod)
     add_placement(spec, group, pod.labels)
+    _account_for_fs_group(pod)
+
+
+def _account_for_settings(pod: Pod) -> None:
+    """Account for the pod's settings that have no counterpart in a job."""
+    spec = pod.spec
+    spec.accept(
+        dnsPolicy="ClusterFirst",
+        schedulerName="default-scheduler",
+        hostPID="false",
+        hostIPC="false",
+        hostUsers="true",
+        setHostnameAsFQDN="false",
+        priorityClassName="",
+        runtimeClassName="",
+        subdomain="",
+    )
+    spec.accept(dnsPolicy="ClusterFirstWithHostNet", schedulerName="")
+    spec.accept(dnsPolicy="")
+    spec["os"].accept(name="linux")
+    if spec["dnsPolicy"].value == "Default" and not spec["hostNetwork"].flag():
+        spec["dnsPolicy"].approximate("service names resolve too")
+    for key in ("priority", "priorityClassName", "preemptionPolicy"):
+        if spec[key].value:
+            spec[key].approximate("the job has the default priority; set priority in the job")
+    if spec["tolerations"].value:
+        spec["tolerations"].omit("nodes have no taints; use node pools to separate jobs")
+    if spec["readinessGates"].value:
+        spec["readinessGates"].approximate("only the probes decide whether an instance is ready")
+    if spec["overhead"].value:
+        spec["overhead"].approximate("only the containers' requests are reserved")
+
+
+def _share_processes(pod: Pod) -> None:
+    """Start the other containers in the first one's PID namespace, which ends when that container exits."""
+    setting, group = pod.spec["shareProcessNamespace"], pod.group
+    if not setting.flag():
+        return
+    first, *others = (container for container in group.containers if not container.stage)
+    has_sidecars = any(container.sidecar for container in group.containers)
+    is_batch = group.restart.attempts is not None or pod.spec["restartPolicy"].value == "OnFailure"
+    # Team namespaces, which cannot borrow memory, also reject `pid_mode`.
+    if has_sidecars or (others and (is_batch or not pod.destination.may_borrow)):
+        setting.blocks("these containers cannot see or signal each other's processes")
+        return
+    setting.differs("the first container has process ID 1, and any others restart with it")
+    for container in others:
+        container.stage, container.sidecar = "poststart", True
+        container.options["pid_mode"] = f"container:{first.name}-{reference('NOMAD_ALLOC_ID')}"
+        group.rules.append(Rule(f"attr.{FEATURES_ATTRIBUTE}", "set_contains", SHARED_PROCESSES))
+
+
+def _account_for_fs_group(pod: Pod) -> None:
+    """Host volumes and scratch directories start out writable by every user, but a new file system does not."""
+    fs_group = pod.spec["securityContext"]["fsGroup"]
+    mounts = (mount for container in pod.group.containers for mount in container.mounts)
+    writable = [mount for mount in mounts if not mount.read_only and mount.kind != "host"]
+    if any(mount.kind == "external" or mount.source in pod.group.csi for mount in writable):
+        fs_group.blocks(
+            "the volume's files are not given to this group, so the container may be unable to write to it; "
+            "change their owner in an init container, and remove fsGroup"
+        )
+    elif writable:
+        fs_group.differs("every user can write to a new volume, and files keep their own group")
 
 
 def _add_port(pod: Pod, port: Field) -> None:
@@ -64,14 +119,24 @@ def _add_port(pod: Pod, port: Field) -> None:
         port.accept(protocol=protocol)
 
 
-def _container(pod: Pod, spec: Field) -> Container:
+def _container(pod: Pod, spec: Field, *, is_sidecar: bool = False) -> Container:
     container = Container(
         slug(spec["name"].required()),
         image=spec["image"].required(),
         work_dir=spec["workingDir"].text(),
         stop_wait_s=grace_period(pod.spec["terminationGracePeriodSeconds"], 30),
+        sidecar=is_sidecar,
     )
-    spec.accept(terminationMessagePath="/dev/termination-log", terminationMessagePolicy="File")
+    spec.accept(
+        terminationMessagePath="/dev/termination-log",
+        terminationMessagePolicy="File",
+        stdinOnce="false",
+    )
+    for key in ("terminationMessagePath", "terminationMessagePolicy"):
+        if not spec[key].read:
+            spec[key].omit("tasks have no termination message; read their logs")
+    if spec["resizePolicy"].value:
+        spec["resizePolicy"].approximate("a new size replaces the task")
     add_environment(pod, spec, container)
     container.entrypoint = [expand(arg, container.env) for arg in spec["command"]]
     container.args = [expand(arg, container.env) for arg in spec["args"]]
@@ -91,21 +156,11 @@ def _container(pod: Pod, spec: Field) -> Container:
         "healthchecks": {"disable": True},
     }
     _security(spec["securityContext"], pod.spec["securityContext"], container)
-    _resources(spec, container)
+    _resources(pod, spec, container)
     add_mounts(pod, spec, container)
-    _probes(pod, spec, container)
-    _pre_stop(pod, spec["lifecycle"]["preStop"])
+    add_probes(pod, spec, container)
+    add_hooks(pod, spec["lifecycle"], container)
     return container
-
-
-def _pre_stop(pod: Pod, hook: Field) -> None:
-    """A hook that only sleeps keeps the pod serving after it is deregistered, as `shutdown_delay` does."""
-    command = hook["exec"]["command"]
-    delay_s = hook["sleep"]["seconds"].integer()
-    if match := _SLEEP.fullmatch(" ".join(str(word.value) for word in command.each()).strip()):
-        command.read, delay_s = True, int(match[1])
-    delay_s = min(delay_s, round(pod.spec["terminationGracePeriodSeconds"].number(30)))
-    pod.group.shutdown_delay_s = max(pod.group.shutdown_delay_s, delay_s)
 
 
 def _security(container_context: Field, pod_context: Field, container: Container) -> None:
@@ -114,6 +169,8 @@ def _security(container_context: Field, pod_context: Field, container: Container
         container.user = ":".join(str(field.integer()) for field in (user, group) if field)
     for context in (container_context, pod_context):
         context["seccompProfile"].accept(type="RuntimeDefault")
+        context["appArmorProfile"].accept(type="RuntimeDefault")
+        context["windowsOptions"].omit("it applies only to Windows nodes")
         context.accept(runAsNonRoot="false", procMount="Default")
         if user.integer():
             context.ignore("runAsNonRoot")
@@ -121,8 +178,10 @@ def _security(container_context: Field, pod_context: Field, container: Container
             context["runAsNonRoot"].approximate(
                 "the container runs as its image's user, even if that is root; set runAsUser"
             )
+    pod_context.accept(supplementalGroupsPolicy="Merge")
     pod_context.ignore(
         "fsGroupChangePolicy",
+        "seLinuxChangePolicy",
         *(key for key in ("runAsUser", "runAsGroup") if container_context[key]),
     )
     container.options |= {
@@ -135,12 +194,9 @@ def _security(container_context: Field, pod_context: Field, container: Container
         if container_context["allowPrivilegeEscalation"].flag(True)
         else ["no-new-privileges"],
     }
-    pod_context["fsGroup"].differs(
-        "the group is added to the user's groups, but file ownership is not changed"
-    )
 
 
-def _resources(spec: Field, container: Container) -> None:
+def _resources(pod: Pod, spec: Field, container: Container) -> None:
     requests, limits = spec["resources"]["requests"], spec["resources"]["limits"]
     cpu_limit = quantity(limits["cpu"])
     container.cores = quantity(requests["cpu"]) or cpu_limit
@@ -148,52 +204,16 @@ def _resources(spec: Field, container: Container) -> None:
     for memory in (requests["memory"], limits["memory"]):
         if 0 < quantity(memory) < MIB:
             raise memory.invalid("at least 1Mi (a lowercase m means thousandths of a byte)")
-    container.set_memory(quantity(requests["memory"]) / MIB, quantity(limits["memory"]) / MIB, spec)
+    reserved_mb, limit_mb = quantity(requests["memory"]) / MIB, quantity(limits["memory"]) / MIB
+    container.set_memory(reserved_mb, limit_mb, spec, report=False)
+    if not limit_mb and pod.destination.may_borrow:
+        container.memory_mb = reserved_mb or _IDLE_RESERVATION_MB
+        container.options["memory_hard_limit"] = -1
+    elif not limit_mb:
+        spec.blocks(
+            f"it is limited to {round(reserved_mb) or _DEFAULT_MEMORY_MB} MiB, because its namespace has a quota, "
+            "belongs to a team or cannot be read; set resources.limits.memory"
+        )
+    for resources in (requests, limits):
+        resources["ephemeral-storage"].approximate("disk space is neither reserved nor limited")
     container.gpus = max(resources["nvidia.com/gpu"].integer() for resources in (requests, limits))
-
-
-def _probes(pod: Pod, spec: Field, container: Container) -> None:
-    if spec["readinessProbe"]:
-        readiness = _check(pod, spec, spec["readinessProbe"], restarts=False)
-        readiness.delay_s = capped_delay_s(readiness.grace_s, spec["readinessProbe"])
-        container.checks.append(readiness)
-    if spec["livenessProbe"]:
-        liveness = _check(pod, spec, spec["livenessProbe"], restarts=True)
-        container.checks.append(liveness)
-        # Without a readiness probe, only this one can keep traffic away from a broken release.
-        if spec["readinessProbe"]:
-            liveness.starts_passing = True
-            liveness.delay_s = capped_delay_s(liveness.grace_s, spec["livenessProbe"])
-        if startup := spec["startupProbe"]:
-            first = _check(pod, spec, startup, restarts=False)
-            liveness.grace_s += first.grace_s + first.failures * first.interval_s
-            startup.differs(
-                "the probe is not run; instead, the liveness probe's grace period is extended by its maximum duration"
-            )
-
-
-def _check(pod: Pod, container: Field, probe: Field, *, restarts: bool) -> Check:
-    """The API server replaces 0 by the default. The kubelet expands only literal variables in a command."""
-    literal = {variable["name"].text(): variable["value"].text() for variable in container["env"]}
-    check = Check(
-        "script",
-        command=[expand(arg, literal) for arg in probe["exec"]["command"].each()],
-        interval_s=probe["periodSeconds"].integer() or 10,
-        timeout_s=probe["timeoutSeconds"].integer() or 1,
-        grace_s=probe["initialDelaySeconds"].integer(),
-        failures=probe["failureThreshold"].integer() or 3,
-        restarts=restarts,
-        successes=probe["successThreshold"].integer() or 1,
-    )
-    for key, kind in (("httpGet", "http"), ("tcpSocket", "tcp"), ("grpc", "grpc")):
-        if probe[key]:
-            check.kind, check.port = kind, pod.port(probe[key]["port"])
-    if http := probe["httpGet"]:
-        check.path = "/" + http["path"].text().removeprefix("/")
-        check.https = http["scheme"].choice({"HTTP": False, "HTTPS": True}, False)
-        check.headers = {
-            header["name"].required(): header["value"].text() for header in http["httpHeaders"]
-        }
-    if not check.port and not check.command:
-        raise probe.error("requires one of httpGet, tcpSocket, grpc, or exec")
-    return check

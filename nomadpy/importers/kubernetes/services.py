@@ -44,6 +44,7 @@ def add_service(service: Field, targets: Targets) -> None:
         type="ClusterIP",
     )
     spec.accept(ipFamilyPolicy="PreferDualStack", clusterIP="")
+    spec["trafficDistribution"].approximate("connections go to any instance, however near it is")
     for family in spec["ipFamilies"].each():
         family.read = family.value == "IPv4"
     if chosen:
@@ -243,7 +244,7 @@ def add_budget(budget: Field, targets: Targets) -> None:
         if job.type == "service" and selects(spec["selector"], pod.labels)
     ]
     if not groups:
-        budget.skip("it selects no Deployment or StatefulSet in the imported files")
+        budget.omit("it selects no Deployment or StatefulSet in the imported files")
     elif len(groups) > 1:
         budget.differs("the budget applies to each job separately")
     for group in groups:

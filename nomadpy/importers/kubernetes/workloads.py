@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from nomadpy.importers.blocked_routes import refuse_blocked
 from nomadpy.importers.inputs import Inputs
-from nomadpy.importers.kubernetes.bookkeeping import (
-    account_for_metadata,
-    account_for_pod,
-    account_for_service_accounts,
-)
+from nomadpy.importers.kubernetes.api_access import account_for_api_access
+from nomadpy.importers.kubernetes.bookkeeping import account_for_metadata, account_for_pod
 from nomadpy.importers.kubernetes.claims import read_claim
+from nomadpy.importers.kubernetes.helm_hooks import due_workloads, order_hooks
+from nomadpy.importers.kubernetes.http_routes import add_http_route
 from nomadpy.importers.kubernetes.ingress import add_ingress
 from nomadpy.importers.kubernetes.network import join_network
 from nomadpy.importers.kubernetes.network_policies import add_network_policies
-from nomadpy.importers.kubernetes.objects import Objects, name_of, share
+from nomadpy.importers.kubernetes.objects import Objects, helm_hooks, name_of, share
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.pods import read_pod
 from nomadpy.importers.kubernetes.services import (
@@ -26,18 +25,19 @@ from nomadpy.importers.kubernetes.services import (
 )
 from nomadpy.importers.model import Group, Restart, Schedule, Update, Workload, reference, slug
 from nomadpy.importers.source import Field
+from nomadpy.importers.target import Destination
 
 REASONS = {
     "annotations labels": "only pod labels are imported, as group metadata",
-    "serviceAccountName serviceAccount": "tasks use workload identities, and there is no Kubernetes API",
     "imagePullSecrets": "add an auth block to the task or the docker plugin",
     "storageClassName volumeName": "the volume is a directory on one node; for CSI, import the StorageClass or PersistentVolume too",
-    "lifecycle preStop postStart": "the only supported hook is a preStop sleep; use a poststart or poststop task",
+    "hostPID hostIPC": "containers cannot use the host's processes or IPC; set pid_mode or ipc_mode in the task",
+    "sysctls": "kernel parameters keep their defaults",
+    "runAsGroup": "it applies only together with runAsUser",
+    "mountPropagation": "later mounts on the host or in the container are not propagated",
     "podAffinity": "put tasks that must run together in the same group",
-    "priorityClassName": "set priority in the job",
     "clusterIP clusterIPs loadBalancerIP": "services have names and ports but no dedicated IP addresses",
     "startingDeadlineSeconds": "a missed launch runs once",
-    "whenUnsatisfiable maxSkew": "spreading is a preference, not a requirement",
 }
 _REFERRING = {
     "Service": add_service,
@@ -50,11 +50,24 @@ def read(inputs: Inputs) -> list[Workload]:
     """Objects can appear in any order and in any file."""
     objects = Objects(inputs)
     documents = objects.of_kind(*_KINDS)
-    routed = bool(documents) and inputs.joins_network(
-        inputs.stack_name(name_of(documents[0])),
-        tuple(sorted(set(map(objects.namespace, documents)))),
+    if not documents:
+        return []
+    # The name must not depend on which hooks run.
+    name = inputs.name = inputs.stack_name(slug(name_of(documents[0])))
+    namespaces = tuple(sorted(set(map(objects.namespace, documents))))
+    routed = inputs.joins_network(name, namespaces)
+    destinations = {namespace: inputs.destination(name, namespace) for namespace in namespaces}
+    is_upgrade = any(
+        slug(name_of(document)) in destinations[objects.namespace(document)].started
+        for document in documents
+        if not helm_hooks(document["metadata"])
     )
-    workloads = [_workload(objects, document, routed=routed) for document in documents]
+    action = "upgrade" if is_upgrade else "install"
+    workloads = [
+        _workload(objects, document, destinations[objects.namespace(document)], routed=routed)
+        for document in due_workloads(documents, action)
+    ]
+    order_hooks(workloads, action)
     for kind, add in _REFERRING.items():
         for manifest in objects.of_kind(kind):
             add(
@@ -72,7 +85,6 @@ def read(inputs: Inputs) -> list[Workload]:
     for manifest in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(manifest) for _, pod in workloads):
             manifest.skip("no pod in the imported files belongs to it")
-    account_for_service_accounts(objects)
     for document in objects.used():
         account_for_metadata(document["metadata"])
     objects.report_unused()
@@ -80,19 +92,23 @@ def read(inputs: Inputs) -> list[Workload]:
 
 
 def _add_routes(objects: Objects, workloads: Targets) -> None:
-    manifests = objects.of_kind("Ingress")
+    manifests = objects.of_kind("Ingress", "HTTPRoute")
     for namespace in dict.fromkeys(map(objects.namespace, manifests)):
         targets = [pair for pair in workloads if pair[1].namespace == namespace]
-        blocked = [
-            route
-            for manifest in manifests
-            if objects.namespace(manifest) == namespace
-            for route in add_ingress(manifest, targets)
-        ]
+        blocked = []
+        for manifest in manifests:
+            if objects.namespace(manifest) != namespace:
+                continue
+            if manifest["kind"].text() == "Ingress":
+                blocked += add_ingress(manifest, targets)
+            else:
+                blocked += add_http_route(objects, manifest, targets)
         refuse_blocked(blocked, [end for _, pod in targets for end in pod.group.endpoints])
 
 
-def _workload(objects: Objects, document: Field, *, routed: bool) -> tuple[Workload, Pod]:
+def _workload(
+    objects: Objects, document: Field, destination: Destination, *, routed: bool
+) -> tuple[Workload, Pod]:
     kind, name, spec = document["kind"].text(), slug(name_of(document)), document["spec"]
     owner = spec["jobTemplate"]["spec"] if kind == "CronJob" else spec
     template = document if kind == "Pod" else owner["template"]
@@ -104,11 +120,13 @@ def _workload(objects: Objects, document: Field, *, routed: bool) -> tuple[Workl
         objects, objects.namespace(document), template["spec"], group, labels, template["metadata"]
     )
     pod.in_cluster_network = routed
+    pod.destination = destination
     workload = Workload(name, document, [group], namespace=pod.namespace)
     pod.spec.accept(restartPolicy="Always")
     _KINDS[kind](spec, workload, pod)
     read_pod(pod)
     account_for_pod(pod, spec, owner)
+    account_for_api_access(pod)
     if owner["completionMode"].choice({"Indexed": True, "NonIndexed": False}, False):
         for container in group.containers:
             container.env["JOB_COMPLETION_INDEX"] = reference("NOMAD_ALLOC_INDEX")
@@ -138,8 +156,19 @@ def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
     pod.group.count = spec["replicas"].integer(1)
     pod.group.hostname = f"{workload.id}-{reference('NOMAD_ALLOC_INDEX')}"
     _rolling(spec, pod.group)
+    pod.instance_metadata = {
+        "statefulset.kubernetes.io/pod-name": pod.group.hostname,
+        "apps.kubernetes.io/pod-index": reference("NOMAD_ALLOC_INDEX"),
+    }
+    spec["ordinals"].accept(start="0")
     if spec["podManagementPolicy"].text() != "Parallel" and pod.group.count > 1:
-        spec["replicas"].differs("the instances start in parallel, not in order")
+        if workload.id in pod.destination.started:
+            spec["replicas"].differs("added instances start in parallel, not in order")
+        else:
+            spec["replicas"].blocks(
+                "the instances start in parallel, so each may take itself for the first; "
+                "import one replica before the rest, or set podManagementPolicy to Parallel"
+            )
     pod.subdomain = spec["serviceName"].text()
     spec["persistentVolumeClaimRetentionPolicy"].accept(whenDeleted="Retain", whenScaled="Retain")
     for claim in spec["volumeClaimTemplates"]:
@@ -168,18 +197,27 @@ def _job(spec: Field, workload: Workload, pod: Pod) -> None:
     parallel = spec["parallelism"].integer(1)
     group.count = spec["completions"].integer(parallel)
     if parallel < group.count:
-        spec["completions"].differs("all completions run in parallel, capacity permitting")
+        spec["completions"].blocks(
+            "all completions run at once; if they can, raise parallelism to match"
+        )
     if spec["suspend"].flag():
         spec["suspend"].differs("the job has a count of 0")
         group.count = 0
-    group.longest_s = spec["activeDeadlineSeconds"].integer()
-    spec["activeDeadlineSeconds"].differs(
-        "an allocation that is stopped at the deadline counts as complete"
-    )
+    pod.instance_metadata = {
+        "batch.kubernetes.io/job-completion-index": reference("NOMAD_ALLOC_INDEX")
+    }
+    _set_deadline(group, spec, pod.spec)
     attempts = spec["backoffLimit"].integer(6)
     in_place = pod.spec["restartPolicy"].choice({"OnFailure": True, "Never": False}, False)
     group.restart = Restart(attempts if in_place else 0, 10)
     group.reschedules = 0 if in_place else attempts
+
+
+def _set_deadline(group: Group, *specs: Field) -> None:
+    deadlines = [spec["activeDeadlineSeconds"] for spec in specs]
+    group.longest_s = min(filter(None, (field.integer() for field in deadlines)), default=0)
+    for deadline in deadlines:
+        deadline.differs("an allocation that is stopped at the deadline counts as complete")
 
 
 def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
@@ -198,6 +236,7 @@ def _pod(spec: Field, workload: Workload, pod: Pod) -> None:
     policies = {"Always": None, "OnFailure": Restart(), "Never": Restart(0)}
     if restart := spec["restartPolicy"].choice(policies, None):
         workload.type, pod.group.restart = "batch", restart
+        _set_deadline(pod.group, spec)
 
 
 _KINDS = {

@@ -206,14 +206,16 @@ def read_yaml(text: str, name: str) -> Node:
     return first
 
 
-def read_yaml_documents(text: str, name: str, tags: Sequence[str] = ()) -> list[Node]:
+def read_yaml_documents(
+    text: str, name: str, tags: Sequence[str] = (), *, keep_repeats: bool = False
+) -> list[Node]:
     """Parse each document in a YAML stream. Raises InvalidRequestError as `read_yaml` does.
 
-    tags: the custom tags allowed on map values.
+    tags: the custom tags allowed on map values. keep_repeats: return every entry of a repeated key, instead of rejecting it.
     """
     try:
         loader = _Loader(text)
-        reader = _Yaml(loader, name, tags)
+        reader = _Yaml(loader, name, tags, keep_repeats=keep_repeats)
         return [reader.node(document, MAX_DEPTH) for document in _documents(loader)]
     except yaml.MarkedYAMLError as cause:
         mark = cause.problem_mark
@@ -251,7 +253,10 @@ def _yaml_hint(text: str, line: int, problem: str) -> str:
 class _Yaml:
     """Converts PyYAML nodes to this module's tree."""
 
-    def __init__(self, loader: _Loader, name: str, tags: Sequence[str]) -> None:
+    def __init__(
+        self, loader: _Loader, name: str, tags: Sequence[str], *, keep_repeats: bool
+    ) -> None:
+        self._keep_repeats = keep_repeats
         self._tags = tags
         self._loader = loader
         self._name = name
@@ -307,7 +312,9 @@ class _Yaml:
                     key.value, where, self.node(_untagged(value) if tag else value, depth - 1), tag
                 )
             )
-        explicit = {entry.key for entry in _unique(direct_entries, self._name)}
+        if not self._keep_repeats:
+            _unique(direct_entries, self._name)
+        explicit = {entry.key for entry in direct_entries}
         # The map's own keys override merged ones, and earlier merge sources override later ones.
         for entry in merged:
             if entry.key not in explicit:

@@ -6,3 +6,5 @@ ARTIFACTS_DIR = ".artifacts"
 """Downloads in progress, their keys, and the names of completed downloads."""
 AGENT_FOLDERS = (STATE_DIR, ARTIFACTS_DIR)
 """Tasks cannot use these names or mount these directories, and the API hides them."""
+SCRATCH_DIR = "alloc/scratch"
+"""A missing mount source below it is created writable by every user, since containers may run as any."""

@@ -57,4 +57,5 @@ def with_size_of(task: Task, other: Task) -> Task:
 def _missing_limits(task: Task) -> tuple[bool, bool]:
     """Whether the task lacks a `memory_max`, and whether it lacks any limit. Docker cannot remove a container's limit."""
     has_no_max = task.resources is not None and task.resources.memory_max_mb < 0
-    return has_no_max, has_no_max and not (task.config or {}).get(HARD_LIMIT)
+    hard_limit = (task.config or {}).get(HARD_LIMIT)
+    return has_no_max, hard_limit == -1 or (has_no_max and not hard_limit)

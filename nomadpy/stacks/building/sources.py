@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.importers.compose.variables import read_env
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs, Sandbox
-from nomadpy.importers.report import NOT_TAKEN, Finding, condensed, findings
+from nomadpy.importers.report import Finding, by_severity, condensed, findings
 from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.local.hcl_job import Variables
@@ -108,7 +108,7 @@ def read_env_files(paths: Sequence[str], warn: Callable[[str], None]) -> dict[st
 def report_findings(
     report: list[Finding], warn: Callable[[str], None], *, strict: bool, known: Collection[str] = ()
 ) -> None:
-    """Pass on an import's report. If `strict`, raise CliError if any field was not converted.
+    """Pass on an import's report. If `strict`, raise CliError for a blocker or a field that was not converted.
 
     known: the keys of findings that are only counted.
     """
@@ -118,12 +118,13 @@ def report_findings(
         if strict or row.key not in known or row.reason.startswith(_IGNORED_EDITS)
     ]
     if shown:
-        warn(each_line(map(str, condensed(shown))))
+        warn(each_line(map(str, condensed(by_severity(shown)))))
     if hidden := len(report) - len(shown):
         warn(f"Earlier findings that still apply: {hidden}. `up -dry-run` lists them.")
-    if strict and any(entry.kind == NOT_TAKEN for entry in report):
+    if strict and any(entry.fails_strict for entry in report):
         raise CliError(
-            "No changes were made because some fields cannot be converted. Remove them or omit -strict."
+            "No changes were made because some fields cannot be converted. "
+            'Resolve the lines marked "blocker" or "not imported", or omit -strict.'
         )
 
 

@@ -10,7 +10,7 @@ from nomadpy.agent.alloc_dir.private_paths import PrivatePaths, is_within
 from nomadpy.agent.drivers.base import DriverError, TaskConfig
 from nomadpy.agent.drivers.docker.policy import VolumesPolicy
 from nomadpy.agent.drivers.isolation.host_sources import host_source
-from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
+from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS, SCRATCH_DIR
 
 _SHARED = frozenset(("shared", "rshared"))
 
@@ -121,7 +121,8 @@ class BindSources:
         first, _, rest = os.path.relpath(path, root).partition("/")
         if first in AGENT_FOLDERS:
             raise DriverError(f"cannot mount {path}: it contains the agent's files")
-        with opened_exactly(path, create=create):
+        mode = 0o777 if is_within(path, os.path.join(root, SCRATCH_DIR)) else 0o755
+        with opened_exactly(path, create=create, mode=mode):
             pass
         if os.geteuid() != 0 or self._rootless:
             return path

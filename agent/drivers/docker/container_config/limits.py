@@ -108,7 +108,7 @@ def resource_limits(
         return result
     memory, cpu = task.resources.memory, task.resources.cpu
     max_mb = max(config.memory_hard_limit, memory.memory_max_mb, 0)
-    if memory.memory_max_mb < 0 and max_mb == 0:
+    if min(memory.memory_max_mb, config.memory_hard_limit) < 0 and max_mb == 0:
         # No hard limit: memory above the reservation is reclaimed only when the host needs it.
         result["MemoryReservation"] = memory.memory_mb * _MEGABYTE
     elif max_mb > memory.memory_mb:

@@ -54,8 +54,13 @@ def container_binds(
         (task.paths.secrets, SEEN.secrets),
     )
     root = posixpath.dirname(posixpath.normpath(task.paths.alloc))
+    targets = [_target(volume.split(":")[1], task) for volume in config.volumes]
+    targets += [volume_target(volume, task) for volume in task.volumes]
     binds = []
     for source, target in standard:
+        # Docker rejects two mounts at one path, and applications do ask for /secrets.
+        if target in map(posixpath.normpath, targets):
+            continue
         if ":" in source:
             raise ConfigRefusedError(f"cannot mount {source!r}: the path contains a colon")
         # A container that mounts a parent directory can put a symlink there, which Docker would follow.

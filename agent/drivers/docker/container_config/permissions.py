@@ -33,6 +33,8 @@ def check_permissions(
         if not policy.allow_grants:
             raise denied(policy, "a grant", "allow_grants")
         config = _without_granted(config, task.grants, resolve)
+    if _is_sibling(config.pid_mode, task):
+        config = replace(config, pid_mode="")
     _check_host_access(config, policy)
     _check_network(config, task, policy)
     if config.load and not policy.allow_image_load:
@@ -111,14 +113,18 @@ def _check_network(config: DockerTaskConfig, task: TaskConfig, policy: DockerPol
     allowed, mode = policy.allowed_modes.network, config.network_mode
     if allowed is None or _matches(mode or "bridge", allowed):
         return
-    is_sibling = mode.startswith("container:") and mode.endswith(f"-{task.alloc_id}")
-    if mode not in _DEFAULT_NETWORKS and not is_sibling:
+    if mode not in _DEFAULT_NETWORKS and not _is_sibling(mode, task):
         raise denied(policy, f"network_mode {mode!r}", "allowed_modes { network }")
     if config.mac_address or config.ipv4_address or config.ipv6_address:
         # All namespaces share the default bridge, where a chosen address can be another container's.
         raise denied(
             policy, "a fixed MAC or IP address on this network", "allowed_modes { network }"
         )
+
+
+def _is_sibling(mode: str, task: TaskConfig) -> bool:
+    """Whether a mode joins another container of the same allocation."""
+    return mode.startswith("container:") and mode.endswith(f"-{task.alloc_id}")
 
 
 def _matches(value: str, patterns: Iterable[str]) -> bool:
