@@ -27,7 +27,12 @@ from tests.support.real_cluster import Json, RealCluster, group, job, real_clust
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 BRIDGE = f"npi{os.getpid()}"
-ALWAYS = ("compose/shop.yaml", "kubernetes/secrets.yaml", "aurora/sequence.aurora")
+ALWAYS = (
+    "compose/shop.yaml",
+    "kubernetes/chart.yaml",
+    "kubernetes/secrets.yaml",
+    "aurora/sequence.aurora",
+)
 Cli = Callable[..., str]
 
 
@@ -206,6 +211,39 @@ def test_a_stack_is_updated_and_pruned_and_keeps_its_data(
     cli("stack", "deploy", "--prune", "-c", compose_file(tmp_path, "b", "3"), "kept")
     wait_for_lines(cluster, cli, "kept", ["123"])
     assert cli("stack", "ls").split()[4:7] == ["kept", "default", "kept-b"]
+
+
+@pytest.mark.long
+def test_a_kubernetes_upgrade_keeps_its_data_and_a_rollback_restores_its_secret(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    def apply(password: str, *flags: str, status: int = 0) -> str:
+        container = {
+            "name": "c",
+            "image": IMAGE,
+            "command": ["sh", "-c", "printf $WORD >> /db/all; echo $(cat /db/all); exec sleep 600"],
+            "env": [
+                {"name": "WORD", "valueFrom": {"secretKeyRef": {"name": "s", "key": "password"}}}
+            ],
+            "volumeMounts": [{"name": "data", "mountPath": "/db", "subPath": "db"}],
+        }
+        spec = {
+            "template": {"spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+        }
+        objects = [
+            {"kind": "Secret", "metadata": {"name": "s"}, "stringData": {"password": password}},
+            {"kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec},
+        ]
+        (tmp_path / "db.json").write_text(json.dumps(objects))
+        return cli("import", "-apply", *flags, "k8s", tmp_path / "db.json", status=status)
+
+    apply("a", "-strict")
+    assert "blocker: the value of s__password changes" in apply("b", "-strict", status=1)
+    apply("b")
+    wait_for_lines(cluster, cli, "db", ["ab"])
+    cli("stack", "rollback", "db")
+    wait_for_lines(cluster, cli, "db", ["aba"])
 
 
 def test_a_stack_that_is_rejected_changes_nothing(

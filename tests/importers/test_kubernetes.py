@@ -24,8 +24,9 @@ def service(name, **spec):
     return obj("Service", name, spec={"selector": {"app": name}, "ports": ports, **spec})
 
 
-def k8s(*objects):
-    return imported("kubernetes", json.dumps({"kind": "List", "items": objects}, indent=1))
+def k8s(*objects, **options):
+    text = json.dumps({"kind": "List", "items": objects}, indent=1)
+    return imported("kubernetes", text, options=options)
 
 
 def group_of(result, name):

@@ -52,6 +52,7 @@ SAMPLES = {
     "ecs/described.json": Sample(["größe-${NOMAD_DC} with t0ken"], "taskRoleArn"),
     "ecs/fargate.json": Sample(["portal is open"] * 2, "requiresCompatibilities logConfiguration", port=18081),
     "ecs/ordered.json": Sample(["rendered"]),
+    "kubernetes/chart.yaml": Sample(["scratch claim hidden", "sees main"]),
     "kubernetes/daemon.yaml": Sample(["collecting on client-1", "collecting on client-2"]),
     "kubernetes/job.yaml": Sample(["first second part 0"]),
     "kubernetes/policy.yaml": Sample(["hello default", "denied"]),

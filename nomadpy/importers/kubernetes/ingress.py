@@ -14,6 +14,11 @@ from nomadpy.server.networking.ingress.blocked import BlockedPrefix
 from nomadpy.server.networking.ingress.traefik_rules import enclosing_prefix
 
 _NGINX = "nginx.ingress.kubernetes.io/"
+_TUNING = re.compile(
+    r"(nginx\.)?ingress\.kubernetes\.io/(proxy-((connect|send|read)-timeout|(request-)?buffering|buffer-size|buffers-number"
+    r"|body-size|http-version|max-temp-file-size)|client-body-buffer-size)"
+)
+"""Annotations that cannot protect a service."""
 _IGNORED_ANNOTATIONS = re.compile(
     r"kubernetes\.io/(ingress\.class|tls-acme)|(.*\.)?(cert-manager\.io|helm\.sh|argoproj\.io)/.*"
     r"|kubectl\.kubernetes\.io/.*|external-dns\.alpha\.kubernetes\.io/.*"
@@ -60,7 +65,10 @@ def add_ingress(ingress: Field, targets: Targets) -> list[BlockedRoute]:
 def _unknown_protection(spec: Field, annotations: Field) -> str:
     """Return why an Ingress may not be meant for everyone, or ""."""
     for name, annotation in annotations.entries().items():
-        if not annotation.read and not _IGNORED_ANNOTATIONS.fullmatch(name):
+        if not annotation.read and _TUNING.fullmatch(name):
+            annotation.read = True
+            spec.differs(f'annotation "{name}" has no effect')
+        elif not annotation.read and not _IGNORED_ANNOTATIONS.fullmatch(name):
             return f'annotation "{name}" is not supported and may protect the service, so no route is created'
     ingress_class = spec["ingressClassName"] or annotations["kubernetes.io/ingress.class"]
     if PRIVATE_CLASS.search(ingress_class.text()):
@@ -112,7 +120,12 @@ def blocked_path(
 
 def _settings(annotations: Field) -> Ingress:
     def option(name: str) -> Field:
-        return annotations[_NGINX + name]
+        current, former = (
+            annotations[_NGINX + name],
+            annotations[_NGINX.removeprefix("nginx.") + name],
+        )
+        former.read |= current.value == former.value
+        return current or former
 
     size = _SIZE.fullmatch(option("proxy-body-size").text("0"))
     if size is None:

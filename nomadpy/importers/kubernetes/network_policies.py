@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
-from nomadpy.importers.kubernetes.objects import Objects, name_of, selects
+from nomadpy.importers.kubernetes.objects import Objects, helm_hooks, name_of, selects
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.services import Targets
 from nomadpy.importers.model import Endpoint, NetworkPolicy, Workload
@@ -39,12 +39,20 @@ def add_network_policies(objects: Objects, targets: Targets, *, has_network: boo
             _apply(applicable, workload, pod, _Peers(pod.namespace, targets, labels))
             workload.policy = workload.policy if has_network else None
     for policy in policies:
-        if policy in unused:
+        if policy in unused and _selects_hook(objects, policy):
+            policy.omit("it selects only a Helm hook that does not run")
+        elif policy in unused:
             policy.skip("it selects no pod in the imported files, other than host network pods")
         elif has_network:
             policy.differs("its jobs run only on nodes in the cluster network")
         else:
             policy.differs("without the cluster network, it restricts only who can use a Service")
+
+
+def _selects_hook(objects: Objects, policy: Field) -> bool:
+    hooks = (job for job in objects.peek("Job") if helm_hooks(job["metadata"]))
+    labels = (hook["spec"]["template"]["metadata"]["labels"].mapping() for hook in hooks)
+    return any(selects(policy["spec"]["podSelector"], pod_labels) for pod_labels in labels)
 
 
 class _Peers:

@@ -57,14 +57,21 @@ def read(inputs: Inputs) -> list[Workload]:
     namespaces = tuple(sorted(set(map(objects.namespace, documents))))
     routed = inputs.joins_network(name, namespaces)
     destinations = {namespace: inputs.destination(name, namespace) for namespace in namespaces}
+    job_ids = _job_ids(objects, documents)
     is_upgrade = any(
-        slug(name_of(document)) in destinations[objects.namespace(document)].started
+        job_ids[document] in destinations[objects.namespace(document)].started
         for document in documents
         if not helm_hooks(document["metadata"])
     )
     action = "upgrade" if is_upgrade else "install"
     workloads = [
-        _workload(objects, document, destinations[objects.namespace(document)], routed=routed)
+        _workload(
+            objects,
+            document,
+            job_ids[document],
+            destinations[objects.namespace(document)],
+            routed=routed,
+        )
         for document in due_workloads(documents, action)
     ]
     order_hooks(workloads, action)
@@ -91,6 +98,23 @@ def read(inputs: Inputs) -> list[Workload]:
     return [workload for workload, _ in workloads]
 
 
+def _job_ids(objects: Objects, documents: list[Field]) -> dict[Field, str]:
+    """Workloads of different kinds can share a name. A StatefulSet keeps it, because its volumes are named after it."""
+    kinds = ["StatefulSet", *_KINDS]
+    holders: dict[tuple[str, str], Field] = {}
+    job_ids = {}
+    for document in sorted(documents, key=lambda document: kinds.index(document["kind"].text())):
+        name = name_of(document)
+        if holders.setdefault((objects.namespace(document), name), document) is document:
+            job_ids[document] = slug(name)
+        else:
+            job_ids[document] = slug(name, document["kind"].text())
+            document.differs(
+                f'its job is "{job_ids[document]}", because another workload has its name'
+            )
+    return job_ids
+
+
 def _add_routes(objects: Objects, workloads: Targets) -> None:
     manifests = objects.of_kind("Ingress", "HTTPRoute")
     for namespace in dict.fromkeys(map(objects.namespace, manifests)):
@@ -107,9 +131,9 @@ def _add_routes(objects: Objects, workloads: Targets) -> None:
 
 
 def _workload(
-    objects: Objects, document: Field, destination: Destination, *, routed: bool
+    objects: Objects, document: Field, name: str, destination: Destination, *, routed: bool
 ) -> tuple[Workload, Pod]:
-    kind, name, spec = document["kind"].text(), slug(name_of(document)), document["spec"]
+    kind, spec = document["kind"].text(), document["spec"]
     owner = spec["jobTemplate"]["spec"] if kind == "CronJob" else spec
     template = document if kind == "Pod" else owner["template"]
     # The selector only repeats the template's labels.

@@ -10,6 +10,7 @@ from nomadpy.agent.services.check_rules import Outcome
 from nomadpy.agent.services.probes import Probes
 from nomadpy.models.allocations.health_events import is_out_of_retries
 from nomadpy.models.jobs.job import UpdateStrategy
+from nomadpy.models.jobs.lifecycle import STARTUP_CHECK
 from nomadpy.models.jobs.service import Service, ServiceCheck
 from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.simulator.real_agents.scripted_tasks import Script, ScriptedDriver
@@ -76,7 +77,9 @@ class Driver(ScriptedDriver):
 class Release(World):
     """One allocation of a deployment, with a group service that has these checks."""
 
-    def __init__(self, checks, *, exit_code=1, image=None, health_check="checks", tags=None):
+    def __init__(
+        self, checks, *, exit_code=1, image=None, health_check="checks", tags=None, meta=None
+    ):
         super().__init__()
         self.driver = Driver()
         self.driver.exit_code, self.driver.image = exit_code, image
@@ -87,7 +90,7 @@ class Release(World):
             "services": [Service(name="a", provider="nomad", checks=checks, tags=tags)],
             "update": update,
         }
-        self.alloc = allocation(task("a", attempts=10), group=group, deployment_id="d")
+        self.alloc = allocation(task("a", attempts=10, meta=meta), group=group, deployment_id="d")
 
     @property
     def verdict(self):
@@ -107,6 +110,62 @@ class Release(World):
             await asyncio.sleep(1)
             history.append(any(not row.status for row in self.servers.services.values()))
         return history
+
+
+class ProbedDriver(Driver):
+    """Records the probes that run. Those in `passing` pass."""
+
+    def __init__(self):
+        super().__init__()
+        self.passing, self.probes = {"readinessProbe"}, []
+
+    async def exec(self, task_id, command, *, tty, inputs):
+        self.probes.append(command[0])
+        yield ExecOutput(channel="exit", exit_code=0 if command[0] in self.passing else 1)
+
+
+def starting_pod():
+    """Its startup probe has 50 seconds to pass, and its liveness probe would allow only one."""
+    checks = kubernetes(
+        startupProbe={"failureThreshold": 6},
+        readinessProbe={},
+        livenessProbe={"failureThreshold": 1, "periodSeconds": 1},
+    )
+    release = Release(checks, meta={STARTUP_CHECK: checks[-1].name})
+    release.driver = ProbedDriver()
+    return release
+
+
+def restarts(release):
+    return release.servers.reported[release.alloc.id].task_states["a"].restarts
+
+
+async def test_a_startup_probe_holds_back_the_others_and_stops_once_it_has_passed():
+    release = starting_pod()
+    async with release.running():
+        assert not any(await release.traffic(25))
+        assert set(release.driver.probes) == {"startupProbe"}
+        release.driver.passing |= {"startupProbe", "livenessProbe"}
+        assert (await release.traffic(15))[-1]
+        release.driver.passing.remove("startupProbe")
+        release.driver.probes.clear()
+        assert all(await release.traffic(100))
+        assert set(release.driver.probes) == {"readinessProbe", "livenessProbe"}
+    async with release.running():
+        assert (await release.traffic(100))[-1]
+        assert (release.verdict, restarts(release)) == (True, 0)
+        release.driver.passing.remove("livenessProbe")
+        await release.traffic(5)
+        release.driver.passing.add("livenessProbe")
+        assert not any(await release.traffic(30))
+        assert restarts(release) == 1
+
+
+async def test_a_startup_probe_that_never_passes_restarts_the_task():
+    release = starting_pod()
+    async with release.running():
+        assert not any(await release.traffic(70))
+        assert (bool(release.verdict), restarts(release)) == (False, 1)
 
 
 SOURCES = {
