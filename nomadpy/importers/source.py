@@ -240,7 +240,7 @@ def field_of(node: Node, file: str, path: str = "", line: int = 0) -> Field:
     if isinstance(node, Items):
         items = [field_of(item, file, f"{path}[{at}]") for at, item in enumerate(node.items)]
         return Field(items, file, line, path)
-    entries = {}
+    entries: dict[str, Field] = {}
     for entry in node.entries:
         key = Field(entry.key, file, entry.place.line, path).text()
         earlier = entries.get(key)

@@ -106,6 +106,8 @@ start_docker_host() {
     eventually sh -c 'nomadpy node status -self -verbose | grep -q cluster.backend'
 }
 
+use_helm() { PATH="${NOMADPY_PARTNERS:-$(python -c 'import sys; print(sys.prefix)')/partners}/helm/bin:$PATH"; }
+
 # Like start_bucket, with a server that checks signatures. Its objects are directories below minio/.
 start_minio() {
     export AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ACCESS_KEY_ID=example-key AWS_SECRET_ACCESS_KEY=example-secret

@@ -20,6 +20,7 @@ WITH_DOCKER = (
     "docs/guide/deploy.md",
     "docs/guide/update.md",
     "docs/guide/postgres.md",
+    "docs/how-to/kubernetes.md",
 )
 LONG = ("docs/how-to/vault.md", *WITH_DOCKER)
 # Skip only commands that run the entire test suite, or need hosts or files outside the repository.
@@ -66,6 +67,8 @@ def runs(
     if any(document.name == "vault.md" for document in selected):
         # The page's shell cannot download it from its own network.
         partner("vault")
+    if any(document.name == "kubernetes.md" for document in selected):
+        partner("helm", "kubernetes-helm")
     if any(name_of(document) in WITH_DOCKER for document in selected):
         base_image_archive()
     with ThreadPoolExecutor(CONCURRENCY if namespaces() else 1) as pool:
