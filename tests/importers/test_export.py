@@ -25,7 +25,7 @@ def summarize(result: Imported) -> list[str]:
     jobs = [result.job(at) for at in range(len(result.stack.jobs))]
     return sorted(
         f"{job.type} {group.count} {task.resources.cpu} {task.resources.memory_mb} {task.user} "
-        f"{[task.config.get(key) for key in ('image', 'memory_hard_limit')]} "
+        f"{task.config.get('image')} {max(0, task.config.get('memory_hard_limit', 0))} "
         f"{command_of(task.config)} {[mount.destination for mount in task.volume_mounts or ()]}"
         for job in jobs
         for group in job.task_groups
