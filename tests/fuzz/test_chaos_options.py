@@ -45,7 +45,8 @@ def test_an_accepted_request_has_a_path_or_a_url(text):
     try:
         request = parse_request(text)
     except ValueError:
-        assert not is_request(text)
+        # A mistyped URL is reported instead of being run by a shell.
+        assert "://" in text or not is_request(text)
         return
     assert request.is_path or Target(url=request.location, timeout_s=1).name.startswith("http")
 

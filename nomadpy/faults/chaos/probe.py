@@ -75,15 +75,17 @@ def shown_url(url: str) -> str:
 
 
 def checked_url(url: str) -> str:
-    """Validate and return a probe URL. Raises ValueError."""
+    """Validate and return a probe URL. Raises ValueError, whose message omits the URL's credentials and query."""
+    _, at, after_credentials = url.rpartition("@")
+    excerpt = f"{at and '...@'}{after_credentials}".partition("?")[0][:80]
     try:
         parts = urlsplit(url)
         port = parts.port
     except ValueError as cause:
-        raise ValueError(f'"{url[:80]}" is not a valid URL: {cause}') from cause
+        raise ValueError(f'"{excerpt}" is not a valid URL; check its host and port') from cause
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
         raise ValueError(
-            f'"{url[:80]}" is not a valid URL; use one such as http://127.0.0.1:8080/health'
+            f'"{excerpt}" is not a valid URL; use one such as http://127.0.0.1:8080/health'
         )
     return url
 
