@@ -29,9 +29,18 @@ variable "container_mb" {
 }
 
 locals {
-  class_path  = "/local/conf:${var.jars}/*"
-  jvm_options = ["-Xmx${var.heap_mb}m", "-XX:+UseSerialGC", "--add-opens=java.base/java.lang=ALL-UNNAMED"]
-  daemon_mb   = var.heap_mb + 256
+  class_path = "/local/conf:${var.jars}/*"
+  daemon_mb  = var.heap_mb + 256
+  jvm_options = [
+    "-Xmx${var.heap_mb}m",
+    "-XX:+UseSerialGC",
+    "--add-opens=java.base/java.lang=ALL-UNNAMED",
+    "-Djdk.net.hosts.file=/local/conf/hosts",
+  ]
+
+  # Hadoop turns an address into a name and back before it listens, which gives loopback on some hosts.
+  # With this file, the daemons find no name for the nodes' addresses, and use those as they are.
+  hosts = "127.0.0.1 localhost {{ env `attr.unique.hostname` }}\n"
 
   # The values are templates, in which $master is the master's address and $data this node's directory.
   common = {
@@ -88,7 +97,7 @@ locals {
   files = { for role, xml in local.xml : role => merge(
     { for name in ["core", "hdfs", "yarn", "mapred"] : "${name}-site.xml" => xml },
     { for name in ["hdfs", "datanode", "static"] : "webapps/${name}/index.html" => "Not installed" },
-    { "log4j.properties" = file("log4j.properties") },
+    { "log4j.properties" = file("log4j.properties"), "hosts" = local.hosts },
   ) }
 
   daemons = {
