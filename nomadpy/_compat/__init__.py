@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 FORMER = {
+    "migration.kinds": {"migration.access": "AuthMethods Tokens"},
     "models.jobs.preview": {"models.stacks.variables": "MARKER_PREFIX"},
     "models.jobs.stack_meta": {"models.stacks.variables": "RECORD_PREFIX KEPT_IMAGES_ITEM"},
     "cli.commands.trust": {

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
+from functools import cached_property
 
+from nomadpy.migration.behavior import known_differences, placement_problems, with_planned_policies
 from nomadpy.migration.kinds import Item, Kind, NotTakenError, SkippedError
 from nomadpy.migration.reading import Json
+from nomadpy.migration.scheduler import MemoryLimits
 
 _ENVOY_KINDS = ("connect-proxy:", "connect-ingress:")
 _ADDED_BY_NOMAD = frozenset(
@@ -49,11 +53,31 @@ class Jobs(Kind):
         for group in job["TaskGroups"]:
             _forget_policy_ids(group)
             item.notes += self._without_consul(group)
+        self._validate(item, job)
+        item.notes += self._memory.lost(job)
+        present = self.find(item) if job["Stop"] or self.setting.dry_run else None
+        runs_here = present is not None and not present["Stop"]
+        if present and runs_here and job["Stop"]:
+            _keep_scaling_switches(job, present)
+        elif self.setting.dry_run:
+            item.behavior = [note for note in item.notes if "is deprecated" not in note]
+            item.behavior += self._predictions(item, job, runs_here=runs_here)
         if reason := self._stop_reason(job):
             job["Stop"] = True
-            item.notes.append(f"not started: {reason}")
-        self._validate(item, job)
+            item.notes.insert(0, f"not started: {reason}")
         return job
+
+    @cached_property
+    def _memory(self) -> MemoryLimits:
+        return MemoryLimits(self.setting)
+
+    def _predictions(self, item: Item, job: Json, *, runs_here: bool) -> Iterator[str]:
+        if not runs_here:
+            yield from placement_problems(self.setting, item.namespace, job)
+        if keeps_data(job):
+            yield "the data of its volumes and sticky disks is not copied"
+        yield from self._memory.gained(job)
+        yield from known_differences(job)
 
     def differences(self, item: Item, present: Json) -> list[str]:
         """Have the server compare the jobs, because it knows the defaults. Ignore whether the job is stopped."""
@@ -87,7 +111,7 @@ class Jobs(Kind):
             job["Periodic"] or job["ParameterizedJob"]
         ):
             return "starting a batch job would repeat its work"
-        if any(_keeps_data(group) for group in job["TaskGroups"]):
+        if keeps_data(job):
             return "it has volumes or a sticky disk. Move the data, then run `nomadpy job start`"
         return "-stopped" if self.setting.stopped else ""
 
@@ -104,12 +128,15 @@ class Jobs(Kind):
             raise NotTakenError("; ".join(problems))
         lines = map(str.strip, response["Warnings"].splitlines())
         planned = self.setting.planned
-        planned_objects = [
+        outdated = [
             *(f'host volume "{name.rpartition(" on ")[0]}"' for name in planned["volume"]),
             *(f'variable "{name}" does not exist' for name in planned["variable"]),
+            # `MemoryLimits` also knows the source's setting, and the one that a dry run would copy.
+            "memory_max value will be ignored",
         ]
         notes = [line[2:] for line in lines if line.startswith("* ")]
-        item.notes += [note for note in notes if not any(text in note for text in planned_objects)]
+        notes = with_planned_policies(self.setting, job, notes)
+        item.notes += [note for note in notes if not any(text in note for text in outdated)]
 
     def _without_consul(self, group: Json) -> list[str]:
         """Remove what Nomad added for a group's Consul services, and return notes for the report."""
@@ -147,5 +174,17 @@ def _forget_policy_ids(group: Json) -> None:
         policy.update(ID="", CreateIndex=0, ModifyIndex=0)
 
 
-def _keeps_data(group: Json) -> bool:
-    return bool(group.get("Volumes") or (group.get("EphemeralDisk") or {}).get("Sticky"))
+def _keep_scaling_switches(job: Json, present: Json) -> None:
+    """Stopping a job in the source disables its scaling policies, which must not follow it here."""
+    policies = {group["Name"]: group.get("Scaling") for group in present["TaskGroups"]}
+    for group in job["TaskGroups"]:
+        if group.get("Scaling") and (policy := policies.get(group["Name"])):
+            group["Scaling"]["Enabled"] = policy["Enabled"]
+
+
+def keeps_data(job: Json) -> bool:
+    """Whether a job has volumes or a sticky disk."""
+    return any(
+        group.get("Volumes") or (group.get("EphemeralDisk") or {}).get("Sticky")
+        for group in job["TaskGroups"]
+    )

@@ -1,4 +1,4 @@
-"""How each kind of object other than jobs is read, compared, and written."""
+"""How a kind of object is read, compared, and written, and the kinds that need no module of their own."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ class Setting:
     """Both clusters and the user's options. `namespace` is "" for all, and `nodes` maps old node names to new ones.
 
     `planned` holds the names of the objects that a dry run would have written so far, by kind.
+    `planned_objects` holds the objects themselves, by kind, namespace and name.
     """
 
     source: Client
@@ -43,6 +44,9 @@ class Setting:
     nodes: dict[str, str]
     vault: VaultSource | None = None
     planned: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+    planned_objects: dict[tuple[str, str, str], Json] = field(default_factory=dict, repr=False)
+    scheduler_config: bool = False
+    tokens: bool = False
 
 
 @dataclass
@@ -52,9 +56,11 @@ class Item:
     namespace: str
     name: str
     row: Json
-    wanted: Json = field(default_factory=dict)
-    present: Json | None = None
+    wanted: Json = field(default_factory=dict, repr=False)
+    present: Json | None = field(default=None, repr=False)
     notes: list[str] = field(default_factory=list)
+    behavior: list[str] = field(default_factory=list)
+    """How it will behave differently in the destination."""
 
     @property
     def query(self) -> Query:
@@ -85,10 +91,14 @@ class Kind:
 
     def read(self, item: Item) -> Json:
         """Read the source object and convert it to its desired state."""
+        return self.content(self.fetch(item))
+
+    def fetch(self, item: Item) -> Json:
+        """Return the source object."""
         source_object = one_of(self.setting.source, self.place(item), item.query)
         if source_object is None:
             raise SkippedError("it was deleted during the copy")
-        return self.content(source_object)
+        return source_object
 
     def content(self, found: Json) -> Json:
         """Return an object without its cluster-generated fields."""
@@ -114,6 +124,13 @@ class Kind:
             for name, value in item.wanted.items()
             if (value or None) != (current.get(name) or None)
         ]
+
+    def check_replacement(self, differences: str) -> None:
+        """Raise an error unless the user has agreed to replace an object that differs."""
+        if not self.setting.overwrite:
+            raise NotTakenError(
+                f"already exists with different {differences}: use -overwrite to replace it"
+            )
 
     def is_due(self, item: Item) -> bool:  # noqa: ARG002
         """Return whether to write an object even though an identical one exists."""
@@ -276,16 +293,3 @@ class Reported(Kind):
 class CsiVolumes(Reported):
     name, list_path, key, namespaced = "csi-volume", "/v1/volumes?type=csi", "ID", True
     reason = "its secrets cannot be read: once Nomad has released it, run `nomadpy volume register`"
-
-
-class Tokens(Reported):
-    name, list_path = "token", "/v1/acl/tokens"
-    reason = "create a new one with `nomadpy acl token create`"
-
-    def rows(self, namespace: str) -> list[Json]:
-        return [{"Name": row["Name"] or row["AccessorID"]} for row in super().rows(namespace)]
-
-
-class AuthMethods(Reported):
-    name, list_path = "auth-method", "/v1/acl/auth-methods"
-    reason = "recreate it and its binding rules with this cluster's addresses"

@@ -14,6 +14,7 @@ import pytest
 
 from nomadpy.cli.main import main
 from nomadpy.migration import reading
+from nomadpy.migration.job_location import JobLocation
 from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -116,7 +117,11 @@ def test_a_dry_run_predicts_the_copy_and_a_second_copy_changes_nothing(
     assert dry.status == 0, dry.notes
     created = {name for name, result in dry.results.items() if result == "created"}
     assert len(created) == 16
-    assert set(dry.results) - created == {"job etl/*", "token Bootstrap Token"}
+    assert set(dry.results) - created == {
+        "job etl/*",
+        "token Bootstrap Token",
+        "scheduler-config cluster",
+    }
     assert new.any_api.get("/v1/var/app/4", namespace="shop")["Items"] == {"password": SECRET}
     assert new.any_api.get("/v1/acl/role/name/readers")["Policies"] == [{"Name": "read"}]
     stopped = {row["ID"]: row["Stop"] for row in new.any_api.get("/v1/jobs", namespace="shop")}
@@ -162,6 +167,104 @@ def test_source_errors_mention_the_source_flags(old: RealCluster, migrate: Migra
     token = old.any_api.put("/v1/acl/token", {"Type": "client", "Policies": ["shy"]})["SecretID"]
     weak = migrate(*words, f"-source-token={token}", "-only=job")
     assert (weak.status, weak.results) == (2, {"* *": "not taken", "job *": "not taken"})
+
+
+def test_the_scheduler_configuration_changes_only_with_its_own_flag(
+    old: RealCluster, new: RealCluster, migrate: Migrate
+) -> None:
+    words = [*source(old, "memory"), "-only=scheduler-config,namespace,job", "-stopped"]
+    path = "/v1/operator/scheduler/configuration"
+    config = old.any_api.get(path)["SchedulerConfig"]
+    old.any_api.put(path, config | {"MemoryOversubscriptionEnabled": True})
+    task = SLEEP | {"Resources": {"CPU": 20, "MemoryMB": 32, "MemoryMaxMB": 256}}
+    old.any_api.put("/v1/jobs", {"Job": job("cache", group(task, count=0))}, namespace="memory")
+    old.any_api.put(path, old.any_api.get(path)["SchedulerConfig"] | {"PauseEvalBroker": True})
+    try:
+        assert "killed above 32 MiB" in migrate(*words, "-dry-run").notes["job cache"]
+        assert "memory" not in migrate(*words, "-dry-run", "-scheduler-config").notes["job cache"]
+        assert migrate(*words, "-overwrite").results["scheduler-config cluster"] == "skipped"
+        assert migrate(*words, "-scheduler-config").results["scheduler-config cluster"] == "updated"
+        copied = new.any_api.get(path)["SchedulerConfig"]
+        assert (copied["MemoryOversubscriptionEnabled"], copied["PauseEvalBroker"]) == (True, False)
+    finally:
+        for cluster in (old, new):
+            cluster.any_api.put(path, config)
+
+
+def test_a_dry_run_judges_variables_by_the_policies_that_it_would_copy(
+    old: RealCluster, migrate: Migrate
+) -> None:
+    words = [*source(old, "bound"), "-dry-run"]
+    rules = 'namespace "bound" { variables { path "open/*" { capabilities = ["read"] } } }'
+    policy = {"Name": "bound", "Rules": rules, "JobACL": {"Namespace": "bound", "JobID": "app"}}
+    old.any_api.put("/v1/acl/policy/bound", policy)
+    for path in ("open/present", "closed"):
+        old.any_api.put(f"/v1/var/{path}", {"Items": {"a": SECRET}}, namespace="bound")
+    text = "".join(f'{{{{ nomadVar "{p}" }}}}' for p in ("open/present", "open/absent", "closed"))
+    task = SLEEP | {"Templates": [{"DestPath": "local/a", "EmbeddedTmpl": text}]}
+    old.any_api.put("/v1/jobs", {"Job": job("app", group(task, count=0))}, namespace="bound")
+    notes = migrate(*words).notes["job app"]
+    assert "open/present" not in notes
+    assert 'variable "open/absent" does not exist' in notes
+    assert 'not permitted to read variable "closed"' in notes
+
+
+def test_a_token_is_copied_only_on_request_and_with_the_same_access(
+    old: RealCluster, new: RealCluster, migrate: Migrate
+) -> None:
+    words = [*source(old, "ci"), "-only=policy,role,token"]
+    for cluster, level in ((old, "read"), (new, "write")):
+        rules = f'namespace "ci" {{ policy = "{level}" }}'
+        cluster.any_api.put("/v1/acl/policy/ci", {"Name": "ci", "Rules": rules})
+    old.any_api.put("/v1/acl/role", {"Name": "ci", "Policies": [{"Name": "ci"}]})
+    body = {"Name": "ci", "Type": "client", "Roles": [{"Name": "ci"}]}
+    token = old.any_api.put("/v1/acl/token", body)
+    reports = [migrate(*words, *flags) for flags in ([], ["-tokens"], ["-tokens", "-overwrite"])]
+    assert [report.results["token ci"] for report in reports] == ["skipped", "not taken", "created"]
+    assert token["SecretID"] not in repr(reports)
+    copied = new.any_api.get(f"/v1/acl/token/{token['AccessorID']}")
+    assert copied["SecretID"] == token["SecretID"]
+    old.any_api.delete(f"/v1/acl/token/{token['AccessorID']}")
+
+
+@pytest.mark.usefixtures("migrate")
+def test_a_move_changes_no_running_job_unless_it_can_work(
+    old: RealCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = ["migrate-from", *source(old, "stay"), "-only=namespace"]
+    cases = {
+        "-data-ready": job("db", group(SLEEP, EphemeralDisk={"Sticky": True})),
+        "would repeat its work": job("once", group(SLEEP), kind="batch"),
+        "cannot be placed here": job("far", group(SLEEP), Datacenters=["elsewhere"]),
+    }
+    for advice, spec in cases.items():
+        old.any_api.put("/v1/jobs", {"Job": spec}, namespace="stay")
+        assert main([*words, "-move", spec["ID"]]) == 1
+        assert advice in capsys.readouterr().err
+        assert not old.any_api.get(f"/v1/job/{spec['ID']}", namespace="stay")["Stop"]
+
+
+@pytest.mark.usefixtures("migrate")
+def test_a_moved_schedule_waits_for_a_source_whose_clock_is_ahead(
+    old: RealCluster, new: RealCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    words = ["migrate-from", *source(old, "skew"), "-only=namespace", "-move=tick"]
+    schedule = {"Enabled": True, "SpecType": "cron", "Specs": ["* * * * * * *"]}
+    spec = job("tick", group(shell("true")), kind="batch", Periodic=schedule)
+    old.any_api.put("/v1/jobs", {"Job": spec}, namespace="skew")
+    real_now_ns, source_times_s = JobLocation.now_ns, []
+
+    def now_ns(location: JobLocation) -> int:
+        if location.label == "here":
+            return real_now_ns(location)
+        source_times_s.append(real_now_ns(location) // 10**9 + 3)
+        return source_times_s[-1] * 10**9
+
+    monkeypatch.setattr(JobLocation, "now_ns", now_ns)
+    assert main(words) == 0
+    new.any_api.delete("/v1/job/tick", namespace="skew")
+    runs = new.any_api.get("/v1/jobs", namespace="skew", prefix="tick/")
+    assert min(int(run["ID"].rpartition("-")[2]) for run in runs) > max(source_times_s)
 
 
 def recording(subject: str, name: str) -> Any:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.cli.commands.migrate.move import MOVE_FLAGS, move_options, run_move, show_differences
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.output import each_line, say, section, table, warn
@@ -27,6 +28,9 @@ _ADDRESS = re.compile(
 _KIND_NAMES = [kind.name for kind in KINDS]
 _NOMAD_ONLY_FLAGS = (
     "stopped",
+    "move",
+    "scheduler-config",
+    "tokens",
     "consul-services",
     "vault",
     "vault-path",
@@ -47,13 +51,13 @@ _ADVICE_FOR_SOURCE = {
 
 @command(
     "migrate-from [options] <address>",
-    "Copy node pools, quotas, namespaces, policies, roles, variables, host volumes, and jobs from a "
-    "running Nomad cluster.\n\n"
-    "The source cluster is not modified. Service and periodic jobs will run in both clusters unless you "
-    "use -stopped. The general options apply to the destination cluster.\n\n"
+    "Copy node pools, quotas, namespaces, policies, roles, auth methods, binding rules, variables, host "
+    "volumes, and jobs from a running Nomad cluster.\n\n"
+    "Only -move modifies the source cluster. Service and periodic jobs will run in both clusters unless "
+    "you use -stopped or -move. The general options apply to the destination cluster.\n\n"
     "With -consul-kv, the address is a Consul agent instead, and its KV store is copied into one "
     "namespace.\n\n"
-    "The exit code is 2 if any object could not be copied. The report gives the reason.",
+    "The exit code is 2 if any object could not be copied, or if a move went back. The report gives the reason.",
     flags=(
         Flag("dry-run", "Report what would be copied without making changes."),
         Flag(
@@ -61,6 +65,12 @@ _ADVICE_FOR_SOURCE = {
             "Copy jobs without starting them. To start them later, rerun the command without this flag.",
         ),
         Flag("overwrite", "Replace existing objects that differ from the source."),
+        Flag(
+            "scheduler-config",
+            "Copy the scheduler algorithm, preemption and memory oversubscription, which affect every job here.",
+        ),
+        Flag("tokens", "Copy client tokens with their secrets, so that pipelines keep working."),
+        *MOVE_FLAGS,
         Flag(
             "consul-services",
             "Change the provider of Consul services to nomad, so that they are not registered in an external Consul.",
@@ -112,15 +122,17 @@ _ADVICE_FOR_SOURCE = {
     operands=(1, 1),
     examples=(
         "nomadpy migrate-from -dry-run https://nomad.example.com:4646",
+        "nomadpy migrate-from -move web https://nomad.example.com:4646",
         "nomadpy migrate-from -consul-kv http://127.0.0.1:8500",
     ),
 )
 def migrate_from(call: Call) -> int:
     """Copy the objects and print the report, even if a cluster stops responding."""
     options = call.options
+    only = [name for value in options.many("only") for name in value.split(",")]
+    move = move_options(options, only)
     if options.on("consul-kv"):
         return _copy(call, _consul_keys(call), [])
-    only = [name for value in options.many("only") for name in value.split(",")]
     if unknown := [name for name in only if name not in _KIND_NAMES]:
         raise UsageError(
             f'invalid value "{unknown[0]}" for flag -only: use {", ".join(_KIND_NAMES)}'
@@ -130,7 +142,7 @@ def migrate_from(call: Call) -> int:
         raise UsageError("invalid value for flag -node: use OLD=NEW, where both are node names")
     namespace = options.text("source-namespace").strip("*")
     source, namespaces, outcomes = _open_source(call, namespace)
-    target = Client(call.client.settings._replace(namespace=""))
+    target = Client(call.client.settings._replace(namespace=""), listener=call.client.listener)
     setting = Setting(
         source=source,
         target=target,
@@ -142,7 +154,11 @@ def migrate_from(call: Call) -> int:
         consul_services=options.on("consul-services"),
         nodes=nodes,
         vault=_open_vault(call, only),
+        scheduler_config=options.on("scheduler-config"),
+        tokens=options.on("tokens"),
     )
+    if move:
+        return run_move(call, setting, move)
     return _copy(call, copy_all(setting, namespaces, only), outcomes)
 
 
@@ -284,9 +300,11 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
             for outcome in outcomes
             if outcome.result in results
             for note in outcome.notes
+            if note not in outcome.differences
         ]
         if lines:
             section(title, each_line(lines))
+    show_differences(outcomes)
     counts = Counter(_label(outcome.result) for outcome in outcomes)
     summary = (
         ", ".join(f"{count} {result}" for result, count in sorted(counts.items())) or "0 objects"
