@@ -15,7 +15,7 @@ from nomadpy.agent.drivers.base import TaskPaths, translated
 from nomadpy.jobspec.children import protected_meta
 from nomadpy.jobspec.config_expressions import evaluated, is_expression
 from nomadpy.jobspec.interpolate import interpolate, interpolate_value, lookup, references
-from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.allocation import SLOT_VARIABLE, Allocation
 from nomadpy.models.allocations.sizes import requested_sizes
 from nomadpy.models.jobs.job import TaskGroup, find_group
 from nomadpy.models.jobs.resources import AllocatedTaskResources, PortMapping
@@ -104,7 +104,7 @@ def build(
     for mapping in ports_of(alloc, task.name):
         variables.update(_port(mapping, (ports_inside or {}).get(mapping.label, mapping.to)))
     variables.update(_task_networks(alloc, task.name))
-    facts = _node_names(node, region)
+    facts = _node_names(node, region) | _slot(alloc)
     placement = facts | variables
     variables.update({key: translated(value, paths, seen) for key, value in extra.items()})
     variables.update(devices or {})
@@ -188,7 +188,7 @@ def alloc_index(name: str) -> str:
 
 def names_of(alloc: Allocation, node: Node, region: str) -> dict[str, str]:
     """Return the `${...}` values available to a group: the node, the allocation, its ports and its metadata."""
-    names = {**_node_names(node, region), **_identity(alloc, node, region)}
+    names = {**_node_names(node, region), **_slot(alloc), **_identity(alloc, node, region)}
     for mapping in ports_of(alloc, ""):
         names.update(_port(mapping, mapping.to))
     meta = _merged_meta(alloc, group_of(alloc), None, names)
@@ -350,6 +350,11 @@ def _strings(value: object) -> Iterator[str]:
     elif isinstance(value, list | tuple):
         for item in value:
             yield from _strings(item)
+
+
+def _slot(alloc: Allocation) -> dict[str, str]:
+    index = alloc_index(alloc.name)
+    return {SLOT_VARIABLE: str(int(index) + 1)} if index else {}
 
 
 def _node_names(node: Node, region: str) -> dict[str, str]:

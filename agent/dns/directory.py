@@ -11,6 +11,8 @@
 | `NAME.STACK.NAMESPACE.virtual.nomad` | that of the service `STACK-NAME`, with hyphens for the dots and underscores in NAME |
 | `[PREFIX.]NAME[.NAMESPACE].alloc.nomad` | as for `service`, but the allocations' addresses in the cluster network |
 | `tasks.NAME.STACK.NAMESPACE.virtual.nomad` | the allocations of that service, as in Swarm |
+| `[tasks.]OTHER_NAME.STACK.NAMESPACE.virtual.nomad` | the same for the service `OTHER-NAME`, which Swarm calls OTHER_NAME |
+| `ALIAS.STACK.NAMESPACE.virtual.nomad` | the allocations with that ALIAS_TAG |
 | `[HOST.]NAME.NAMESPACE.svc.cluster.local` | as in Kubernetes; see models/network/service_tags.py |
 | `HEX.addr.nomad` | the address itself; targets of SRV |
 """
@@ -28,6 +30,7 @@ from msgspec.structs import replace
 from nomadpy.agent.proxy.table import ServiceKey
 from nomadpy.models.network.policy import VIRTUAL_ZONE
 from nomadpy.models.network.service_tags import (
+    ALIAS_TAG,
     CLUSTER_ZONE,
     HEADLESS_TAG,
     HOSTNAME_TAG,
@@ -135,6 +138,18 @@ class Directory:
     def _virtual_namespaces(self) -> frozenset[str]:
         return frozenset(namespace for namespace, _ in self._virtual)
 
+    @functools.cached_property
+    def _aliases(self) -> dict[tuple[str, str], list[ProxiedInstance]]:
+        """The instances with ALIAS_TAG, by namespace and NAME.STACK."""
+        aliases: dict[tuple[str, str], list[ProxiedInstance]] = {}
+        for (namespace, _), instances in self._services.items():
+            for instance in instances:
+                for tag in instance.tags:
+                    if tag.startswith(ALIAS_TAG):
+                        key = namespace, tag.removeprefix(ALIAS_TAG).lower()
+                        aliases.setdefault(key, []).append(instance)
+        return aliases
+
     def find(self, zone: str, labels: tuple[str, ...], came_to: str) -> Entry | None:
         """Return the records at `LABELS.ZONE.nomad`, or None if there is no such name. came_to: the queried address."""
         if not labels:
@@ -166,14 +181,23 @@ class Directory:
     def _find_virtual(self, labels: tuple[str, ...]) -> Entry | None:
         if len(labels) > 2:
             *name, stack, namespace = labels
-            labels = ("-".join((stack, *name)).replace("_", "-"), namespace)
-            if name[0] == "tasks" and name[1:] and (namespace, labels[0]) not in self._virtual:
-                service = "-".join((stack, *name[1:])).replace("_", "-")
-                return self._allocations.find(SERVICE, (service, namespace), "")
+            return self._find_in_stack(".".join(name), stack, namespace)
         key = (labels[1] if len(labels) == 2 else DEFAULT, labels[0])
         if key in self._virtual:
             return Entry(self._virtual[key])
         return _NOTHING if len(labels) == 1 and labels[0] in self._virtual_namespaces else None
+
+    def _find_in_stack(self, name: str, stack: str, namespace: str) -> Entry | None:
+        for service in _services_named(name, stack):
+            if (namespace, service) in self._virtual:
+                return Entry(self._virtual[namespace, service])
+        if instances := self._aliases.get((namespace, f"{name}.{stack}")):
+            return Entry(_allocation_addresses(instances))
+        if name.startswith("tasks."):
+            for service in _services_named(name.removeprefix("tasks."), stack):
+                if entry := self._allocations.find(SERVICE, (service, namespace), ""):
+                    return entry
+        return None
 
     def _find_kubernetes(self, labels: tuple[str, ...]) -> Entry | None:
         if len(labels) < 3 or labels[-1] != "svc":
@@ -252,6 +276,13 @@ def hexadecimal(address: str) -> str:
 def address_of(label: str) -> str:
     """Decode a label created by `hexadecimal`."""
     return str(ipaddress.ip_address(bytes.fromhex(label)))
+
+
+def _services_named(name: str, stack: str) -> list[str]:
+    """Return the services that a stack's containers may mean by a name. Swarm's full names are STACK_SERVICE."""
+    service = name.replace(".", "-").replace("_", "-")
+    in_stack = f"{stack.replace('_', '-')}-{service}"
+    return [in_stack, service] if "_" in name.strip("_") else [in_stack]
 
 
 def _healthy(instances: list[ProxiedInstance]) -> list[ProxiedInstance]:

@@ -524,6 +524,7 @@ ALIASES = {
     "server-join": "server join",
     "server-force-leave": "server force-leave",
     "node show": "node status",
+    "stack up": "stack deploy",
     "job list": "job status",
 }
 

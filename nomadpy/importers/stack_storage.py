@@ -95,6 +95,10 @@ class Deployed:
     """The memory that each current task reserves."""
     limits_mb: Mapping[str, int] = field(default_factory=dict)
     """The `memory_hard_limit` of each current task."""
+    references: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    """The runtime variables in each current task's environment, hostname and host paths."""
+    host_names: frozenset[str] = frozenset()
+    """The names that the current tasks add to /etc/hosts."""
 
     @property
     def has_moved_in(self) -> bool:

@@ -11,7 +11,9 @@ from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, base_name
-from nomadpy.models.jobs.job import Job
+from nomadpy.jobspec.interpolate import references
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.stacks.variables import record_path
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
@@ -67,7 +69,24 @@ class StackState(NamedTuple):
                 for _, task in job_tasks(job)
             },
             has_record=bool(self.record.paths),
+            references={
+                task.name: _references(group, task)
+                for job in self.specs
+                for group, task in job_tasks(job)
+            },
+            host_names=frozenset(
+                str(entry).partition(":")[0]
+                for job in self.specs
+                for _, task in job_tasks(job)
+                for entry in (task.config or {}).get("extra_hosts") or ()
+            ),
         )
+
+
+def _references(group: TaskGroup, task: Task) -> frozenset[str]:
+    texts = [*(task.env or {}).values(), *((task.config or {}).get("volumes") or ())]
+    texts += [network.hostname for network in group.networks or ()]
+    return frozenset(name for text in texts for name in references(str(text)))
 
 
 def read_stack(

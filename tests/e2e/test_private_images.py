@@ -97,6 +97,21 @@ def test_a_private_image_changes_only_when_up_pulls(app, registry):
     assert version(app) == 1
 
 
+def test_stack_deploy_uses_the_login_and_the_registry_as_dockers_flags_say(app, registry):
+    def deploy(*flags):
+        return app.cli("stack", "deploy", "--with-registry-auth", *flags, app.name)
+
+    publish(registry, 1)
+    deploy()
+    publish(registry, 2)
+    served = len(registry.requests())
+    assert "Monitoring" not in deploy("--resolve-image", "never", "--quiet")
+    assert (version(app), registry.requests()[served:]) == (1, [])
+    deploy("--resolve-image", "always", "--detach=false")
+    assert version(app) == 2
+    assert app.site.api.get("/v1/vars", prefix="nomad/registries") == []
+
+
 def test_a_stack_returns_with_its_pinned_image_even_if_the_upload_is_gone(app, registry):
     publish(registry, 3)
     app.cli("up")

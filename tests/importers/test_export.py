@@ -96,7 +96,7 @@ def test_names_and_ports_that_tasks_call_are_kept_or_reported() -> None:
         "selector": {"app.kubernetes.io/name": "s-api"},
         "ports": [{"name": "p80", "port": 80, "targetPort": 80}],
     }
-    assert "cannot reach my_api:80, tasks.api:80" in report
+    assert "cannot reach my_api:80, s_api:80, tasks.api:80" in report
     (project,), report = exported("compose", result)
     assert "my_api" in project["services"]["api"]["networks"]["default"]["aliases"]
     assert "cannot reach" not in report

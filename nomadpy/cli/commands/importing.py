@@ -192,7 +192,8 @@ def converted(
         draft, report = conversion.draft()
         show_report(call, report)
         conversion.check(draft)
-        return conversion.finish(draft)
+        private = conversion.own_logins() if call.options.on("with-registry-auth") else None
+        return conversion.finish(draft, private=private)
     try:
         stack, report = convert(format_, inputs)
     except NomadError as error:
@@ -244,6 +245,7 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         ignore_mount_options=options.on("ignore-mount-options"),
         pull=options.on("pull"),
         force_recreate=options.on("force-recreate"),
+        resolve_image=options.text("resolve-image", "changed"),
     )
 
 

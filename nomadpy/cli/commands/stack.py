@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
 import os
 import sys
+from collections.abc import Callable
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.views import views
@@ -17,7 +20,7 @@ from nomadpy.cli.commands.importing import (
     named_stack,
 )
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import UsageError, many
+from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.output import age, say, section, short, table
 from nomadpy.cli.core.terminal import is_terminal
 from nomadpy.cli.progress.stacks import services_table
@@ -53,20 +56,71 @@ from nomadpy.stacks.requests import Row
         CLUSTER_NETWORK,
         *APPLYING,
         PULL,
+        Flag(
+            "with-registry-auth",
+            "Pull private images with your `docker login` and upload them, unless the namespace has a "
+            "login of its own. The cluster never gets your login.",
+        ),
+        text(
+            "resolve-image",
+            "When to look up a tag's digest: always, changed (the default) or never.",
+            "when",
+        ),
+        Flag("quiet", "Print only warnings and errors, unless the deployment fails."),
+        Flag("q", "An alias for -quiet."),
+        Flag("d", "An alias for -detach."),
+        text("orchestrator", "Accepted for Docker's scripts. The only value is swarm.", "name"),
     ),
     operands=(0, 1),
     examples=("nomadpy stack deploy -c compose.yaml shop",),
 )
 def deploy(call: Call) -> int:
     """Deploy or update a Compose stack."""
-    name, paths = call.operand(), [*call.options.many("c"), *call.options.many("compose-file")]
+    options, name = call.options, call.operand()
+    _check_docker_flags(options)
+    if options.on("d"):
+        options.given["detach"] = True
+    # As in Docker, one flag can list several files.
+    paths = [
+        path
+        for value in (*options.many("c"), *options.many("compose-file"))
+        for path in ([value] if os.path.exists(value) else value.split(","))
+    ]
     if name.lower().endswith((".yaml", ".yml", ".json")):
         name, paths = "", [*paths, name]
     paths = paths or [path for path in COMPOSE_FILES if os.path.exists(path)][:1]
     if not paths:
         raise UsageError("No compose.yaml in the current directory. Specify a file with -c.")
-    with deploy_lock(call) as lock:
-        return apply(call, converted(call, "compose", paths, name, live=True, lock=lock), lock)
+
+    def run() -> int:
+        with deploy_lock(call) as lock:
+            return apply(call, converted(call, "compose", paths, name, live=True, lock=lock), lock)
+
+    return _quietly(run) if options.on("quiet") or options.on("q") else run()
+
+
+def _check_docker_flags(options: Options) -> None:
+    when = options.text("resolve-image", "changed")
+    if when not in ("always", "changed", "never"):
+        raise UsageError(
+            f'invalid value "{when}" for flag -resolve-image: use always, changed or never'
+        )
+    if when == "never" and options.on("pull"):
+        raise UsageError("-pull cannot be used with -resolve-image=never")
+    if (orchestrator := options.text("orchestrator", "swarm")) != "swarm":
+        raise UsageError(f'invalid value "{orchestrator}" for flag -orchestrator: use swarm')
+
+
+def _quietly(run: Callable[[], int]) -> int:
+    """Hold back the progress, and print it only if it is needed to explain a failure."""
+    progress, status = io.StringIO(), 1
+    try:
+        with contextlib.redirect_stdout(progress):
+            status = run()
+    finally:
+        if status and progress.getvalue():
+            say(progress.getvalue().rstrip("\n"))
+    return status
 
 
 @command("stack ls [options]", "List stacks with their jobs and health.", flags=(JSON,))

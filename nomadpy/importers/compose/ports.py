@@ -7,7 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Container, Endpoint, Group, Workload, slug
+from nomadpy.importers.compose.swarm.names import full_names, hostname_of
+from nomadpy.importers.compose.swarm.templates import is_template
+from nomadpy.importers.model import MARK, Container, Endpoint, Group, Workload, slug
 from nomadpy.importers.source import Field
 from nomadpy.models.network.service_tags import (
     CLIENT_ADDRESS_TAG,
@@ -50,9 +52,13 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
     }
     links = [link.partition(":") for s in project.services.values() for link in s["links"].texts()]
     routed = project.in_cluster_network
+    containers = (task for workload in workloads.values() for task in workload.groups[0].containers)
+    settings = "\n".join(container.settings_text() for container in containers)
     for name, workload in workloads.items():
         service, group = workload.origin, workload.groups[0]
-        hosts = _names(name, service, group, routed=routed)
+        hosts = _names(project, name, service, group)
+        if not (routed or project.inputs.compose_semantics):
+            hosts += full_names(project, name, settings)
         hosts += [alias for linked, _, alias in links if linked == name and alias]
         group.own_names = hosts
         entries = [*service["ports"], *service["expose"]]
@@ -147,17 +153,20 @@ def _open_mapped_ports_over_ipv6(mappings: Mapping[_Mapping, Field], group: Grou
             mappings[mapping].differs("a port with `mode: host` is also open over IPv4")
 
 
-def _names(name: str, service: Field, group: Group, *, routed: bool) -> list[str]:
-    """routed: whether it is in the cluster network."""
+def _names(project: Project, name: str, service: Field, group: Group) -> list[str]:
+    routed = project.in_cluster_network
     mode = service["network_mode"]
     if mode.text() in ("host", "none"):
         group.network = mode.text()
     elif mode.text() not in ("bridge", "default"):
         mode.skip("each service has its own network; `nomadpy up` supports service:NAME")
     names = [name, "" if routed else f"tasks.{name}", service["container_name"].text()]
-    if group.network == "bridge" and "{{" not in str(service["hostname"].value):
-        group.hostname = service["hostname"].text().replace("_", "-")
-        names.append(service["hostname"].text())
+    if group.network == "bridge":
+        group.hostname = hostname_of(project, service)
+        if not is_template(service["hostname"].text()):
+            names.append(service["hostname"].text())
+        elif not routed and MARK not in group.hostname:
+            names.append(group.hostname)
     for network in service["networks"].entries().values():
         names += network["aliases"].texts()
     if not routed and set(service["networks"].entries()) - {"default"}:

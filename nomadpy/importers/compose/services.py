@@ -27,6 +27,8 @@ from nomadpy.importers.compose.routes import (
 )
 from nomadpy.importers.compose.runs import DISPATCH, SCHEDULE, add_dispatch, add_schedule
 from nomadpy.importers.compose.storage import add_storage, inherit_volumes, size_bytes
+from nomadpy.importers.compose.swarm.names import publish_hostname
+from nomadpy.importers.compose.swarm.templates import Templates, require_support
 from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.docker import (
     NEEDS_PRIVILEGED,
@@ -37,7 +39,7 @@ from nomadpy.importers.docker import (
     words,
 )
 from nomadpy.importers.inputs import Inputs
-from nomadpy.importers.model import Check, Container, Group, Secret, Wait, Workload, reference, slug
+from nomadpy.importers.model import Check, Container, Group, Secret, Wait, Workload, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.docker_needs import extra_caps
@@ -70,16 +72,6 @@ CONDITIONS = {
     "service_started": "running",
     "service_healthy": "healthy",
     "service_completed_successfully": "complete",
-}
-_PLACEHOLDER = re.compile(r"\{\{\s*\.((?:Node|Service|Task)\.\w+)\s*\}\}")
-_PLACEHOLDERS = {
-    "Node.Hostname": "node.unique.name",
-    "Node.ID": "node.unique.id",
-    "Service.ID": "NOMAD_JOB_ID",
-    "Service.Name": "NOMAD_JOB_NAME",
-    "Task.ID": "NOMAD_ALLOC_ID",
-    "Task.Name": "NOMAD_ALLOC_NAME",
-    "Task.Slot": "NOMAD_ALLOC_INDEX",
 }
 
 
@@ -116,6 +108,9 @@ def read(inputs: Inputs) -> list[Workload]:
         join_network(project, workloads)
     else:
         stay_outside_network(project, workloads)
+    for workload in workloads.values():
+        publish_hostname(project, workload)
+        require_support(workload.groups[0])
     if inputs.sandbox and not inputs.sandbox.is_open:
         preview.confine(project, list(workloads.values()), inputs.sandbox)
     for workload in workloads.values() if inputs.compose_semantics else ():
@@ -182,7 +177,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         # An empty entrypoint clears the image's entrypoint, which Docker expects as [""].
         entrypoint=split(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
         args=split(service["command"]),
-        env=_environment(project, slug(name), service),
+        env=_environment(project, slug(name), service, Templates(project, service)),
         user=service["user"].text(),
         work_dir=service["working_dir"].text(),
         options=_options(service),
@@ -218,7 +213,7 @@ def _add_hooks(project: Project, service: Field, container: Container) -> None:
             continue
         for hook in service[kind]:
             hook.accept(privileged="false")
-            env = _environment(project, container.name, hook)
+            env = _environment(project, container.name, hook, Templates(project, service))
             options = {
                 "command": split_command(hook["command"]),
                 "user": hook["user"].text(),
@@ -252,27 +247,27 @@ def _env_file(project: Project, task: str, entry: Field) -> dict[str, str]:
     return env
 
 
-def _environment(project: Project, task: str, service: Field) -> dict[str, str]:
+def _environment(
+    project: Project, task: str, service: Field, templates: Templates
+) -> dict[str, str]:
     env: dict[str, str] = {}
     for entry in service["env_file"].each():
-        env |= _env_file(project, task, entry)
+        for name, value in _env_file(project, task, entry).items():
+            is_literal = project.inputs.compose_semantics
+            env[name] = value if is_literal else templates.environment_value(value, entry)
     for name, entry in service["environment"].entries().items():
         if project.inputs.compose_semantics:
             normalize_value(entry)
-        if ".Task.Slot" in entry.text():
-            entry.differs("instance indexes start at 0, while Swarm slots start at 1")
         if entry or name in project.variables:
-            env[name] = _PLACEHOLDER.sub(_placeholder, entry.text(project.variables.get(name, "")))
+            env[name] = templates.environment_value(
+                entry.text(project.variables.get(name, "")), entry or service["environment"]
+            )
         elif not PLAIN_NAME.fullmatch(name):
             entry.remarks.append((NOT_TAKEN, "list items must have the form NAME=VALUE"))
         elif name not in env:
             entry.remarks.append(("differs", UNSET))
     service["environment"].asked.update(service["environment"].entries())
     return env
-
-
-def _placeholder(match: re.Match[str]) -> str:
-    return reference(_PLACEHOLDERS[match[1]]) if match[1] in _PLACEHOLDERS else match[0]
 
 
 def _options(service: Field) -> dict[str, Any]:

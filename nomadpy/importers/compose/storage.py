@@ -20,8 +20,19 @@ from nomadpy.importers.compose.checkout import note_lookups, note_mount
 from nomadpy.importers.compose.data_protection import REPLICATION, replication_of
 from nomadpy.importers.compose.mount_options import note_unsupported, note_unsupported_volume
 from nomadpy.importers.compose.project import Project
+from nomadpy.importers.compose.swarm.mounts import expand_files, expand_paths, templated_volume
 from nomadpy.importers.compose_host import mount_place
-from nomadpy.importers.model import Container, File, Group, Mount, Secret, Wait, identifier, slug
+from nomadpy.importers.model import (
+    MARK,
+    Container,
+    File,
+    Group,
+    Mount,
+    Secret,
+    Wait,
+    identifier,
+    slug,
+)
 from nomadpy.importers.source import Field, Lookup
 from nomadpy.importers.stack_storage import base_name
 from nomadpy.jobspec.docker_needs import nfs_share
@@ -51,12 +62,12 @@ def add_storage(project: Project, service: Field, container: Container) -> None:
     container.options["tmpfs"] = list(in_memory.values())
     for entry in service["tmpfs"].each():
         note_mount(project, container.name, entry.text().partition(":")[0], [entry])
-    files = {
-        file.target: file
+    declared = [
+        (section, *_file(project, container.name, section, entry))
         for section in _DIRECTORIES
         for entry in _last_at_each_path(service, section)
-        for file in [_file(project, container.name, section, entry)]
-    }
+    ]
+    files = {file.target: file for file in expand_files(project, service, container, declared)}
     for entry in _last_at_each_path(service, "volumes"):
         if _target("volumes", entry) in files:
             entry.read = True
@@ -183,6 +194,10 @@ def _volume(
     kind, mount = _parse(entry)
     if entry.is_text and _short(entry)[2] - _MODES:
         entry.differs("only the ro and rw options are imported")
+    mount = expand_paths(project, service, entry, mount)
+    if kind == "bind" and MARK in mount.source:
+        entry.differs("without a grant, the nodes must allow this host path")
+        return [mount]
     if kind == "bind":
         uses, used = _bind_uses(project), stored_bytes(container.files)
         bind = Bind(project, entry, mount, uses=uses, used_bytes=used)
@@ -204,9 +219,8 @@ def _volume(
         declared = project.declared("volumes", mount.source, entry)[SHARED]
         is_shared = declared.flag() if declared and project.inputs.compose_semantics else None
         return [
-            _named(project, container.name, entry, mount)._replace(
-                subpath=_subpath(entry), is_shared=is_shared
-            )
+            named._replace(subpath=_subpath(entry), is_shared=is_shared)
+            for named in _named(project, service, container.name, entry, mount)
         ]
     elif project.inputs.compose_semantics:
         return _anonymous(project, service, container.name, mount)
@@ -279,7 +293,7 @@ def _bind_uses(project: Project) -> list[Use]:
     return _USES[project]
 
 
-def _named(project: Project, task: str, entry: Field, mount: Mount) -> Mount:
+def _named(project: Project, service: Field, task: str, entry: Field, mount: Mount) -> list[Mount]:
     volume = project.declared("volumes", mount.source, entry)
     volume.accept(driver="local")
     options = {key: str(item.value or "") for key, item in volume["driver_opts"].entries().items()}
@@ -294,23 +308,27 @@ def _named(project: Project, task: str, entry: Field, mount: Mount) -> Mount:
             )
         if not volume["external"].is_text:
             name = volume["external"]["name"].text(name)
-        return Mount("external", name or mount.source, mount.target, mount.read_only)
+        name = name or mount.source
+        if (mounts := templated_volume(project, service, volume, name, mount)) is not None:
+            volume["external"].skip("a volume with a templated name is created if it is missing")
+            return mounts
+        return [Mount("external", name, mount.target, mount.read_only)]
     # A share that was deployed as a host volume has its data there.
     is_new = not project.storage.deployed.generation(_cluster_name(project, mount.source, volume))
     share = nfs_share(options) if project.inputs.compose_semantics else ""
     if share and is_new and not _subpath(entry):
         volume["driver_opts"].approximate("an NFS share is not backed up")
-        return mount._replace(kind="nfs", source=share, nfs_options=tuple(options.items()))
+        return [mount._replace(kind="nfs", source=share, nfs_options=tuple(options.items()))]
+    original = name or f"{project.inputs.name}_{mount.source}"
+    mount = mount._replace(replication=replication_of(volume))
+    if (mounts := templated_volume(project, service, volume, original, mount)) is not None:
+        return mounts
     volume_name = project.storage.docker_volume(
         _cluster_name(project, mount.source, volume),
         mount.source,
         place=mount_place(task, mount.target),
     )
-    return mount._replace(
-        source=volume_name,
-        original=name or f"{project.inputs.name}_{mount.source}",
-        replication=replication_of(volume),
-    )
+    return [mount._replace(source=volume_name, original=original)]
 
 
 def _cluster_name(project: Project, key: str, volume: Field) -> str:
@@ -369,7 +387,8 @@ def _is_external(declared: Field) -> bool:
     return external.flag() if external.is_text else bool(external)
 
 
-def _file(project: Project, task: str, section: str, entry: Field) -> File:
+def _file(project: Project, task: str, section: str, entry: Field) -> tuple[Field, File]:
+    """Return a config's or secret's definition, and the file to mount."""
     name = (entry if entry.is_text else entry["source"]).required()
     declared = project.declared(section, name, entry)
     held = _content(project, declared)
@@ -384,9 +403,9 @@ def _file(project: Project, task: str, section: str, entry: Field) -> File:
         path = project.relative(project.path(file.text(), file))
         project.checkout(task).inputs.mounted[target] = path
     if entry.is_text:
-        return File(target, content, 0o444)
+        return declared, File(target, content, 0o444)
     uid, gid = (entry[key].integer() if entry[key] else None for key in ("uid", "gid"))
-    return File(target, content, entry["mode"].file_mode(0o444), uid, gid)
+    return declared, File(target, content, entry["mode"].file_mode(0o444), uid, gid)
 
 
 def _content(project: Project, declared: Field) -> bytes | None:

@@ -11,10 +11,12 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nomadpy.importers.model import Group, Workload, reference
+from nomadpy.models.allocations.allocation import SLOT_VARIABLE
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_ROUTES = 500
+_SLOT = reference(SLOT_VARIABLE)
 
 
 class Route(NamedTuple):
@@ -66,9 +68,8 @@ def _routes(workload: Workload) -> Iterator[Route]:
             for host in endpoint.members:
                 for index in range(group.count):
                     service = member_service(endpoint.service, index)
-                    yield Route(
-                        host.replace("{}", str(index)), endpoint.port, workload.namespace, service
-                    )
+                    name = host.replace("{}", str(index)).replace(_SLOT, str(index + 1))
+                    yield Route(name, endpoint.port, workload.namespace, service)
 
 
 def names_for(group: Group, namespace: str, routes: list[Route]) -> Names:
@@ -90,7 +91,11 @@ def names_for(group: Group, namespace: str, routes: list[Route]) -> Names:
         result.hosts.append(f"{host}:{address}")
         result.upstreams.update({(address, port): route for port, route in ports.items()})
     if result.hosts or group.own_names:
-        result.hosts.extend(_own_hosts(group))
+        own = _own_hosts(group)
+        # The first entry for a name wins, and a member must be able to listen on its own hostname.
+        members = {host for endpoint in group.endpoints for host in endpoint.members}
+        is_member = group.hostname.replace(reference("NOMAD_ALLOC_INDEX"), "{}") in members
+        return result._replace(hosts=own + result.hosts if is_member else result.hosts + own)
     return result
 
 

@@ -163,6 +163,10 @@ def is_of_run(alloc: Allocation) -> bool:
     return job is not None and job.type in ("batch", "sysbatch") and not launched_by(job)
 
 
+SLOT_VARIABLE = "nomadpy.slot"
+"""The runtime variable with an allocation's index plus one, which is how Swarm numbers tasks."""
+
+
 def alloc_index(alloc: Allocation) -> int:
     """Return the index in the allocation's name, `<job>.<group>[i]`; -1 when there is none."""
     _, bracket, rest = alloc.name.rpartition("[")

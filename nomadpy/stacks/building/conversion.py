@@ -22,6 +22,7 @@ from nomadpy.importers.saved_project import NEEDS_CHECKOUT, SavedProject
 from nomadpy.importers.service_inputs import NOT_STORED, Fallbacks, ProjectIdentity
 from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_name
 from nomadpy.importers.target import ImageSource
+from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.docker_cli import LocalImage, builder
 from nomadpy.models.image_pins import ImagePin, pin_of, registry_tag
 from nomadpy.models.jobs.preview import is_preview
@@ -34,7 +35,7 @@ from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
 from nomadpy.stacks.building.moving_in import MovingIn, place_volumes
-from nomadpy.stacks.building.pins import ImageRequest, Pinner
+from nomadpy.stacks.building.pins import ImageRequest, Pinner, deployed_pins
 from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.recreation import mark_recreated
@@ -161,7 +162,8 @@ class ComposeConversion:
             request for request in self._image_requests(draft) if request.tag not in uploaded
         ]
         pinner = Pinner(self._client, self.state, pull=self._sources.pull, private=private)
-        self._pins = pinner.pins(requests)
+        is_offline = self._sources.resolve_image == "never"
+        self._pins = pinner.kept_pins(requests) if is_offline else pinner.pins(requests)
         if not self.inputs.compose_semantics:
             return self._convert(provide)[0] if self._pins else draft
         self._images.dry_run = False
@@ -179,6 +181,12 @@ class ComposeConversion:
         self._check_requests(stack)
         self._warn_about(stack)
         return place_volumes(stack, self.state, _storage_of(stack))
+
+    def own_logins(self) -> PrivateImages:
+        """Return what `finish` needs to deploy the images that only this machine's `docker login` can pull."""
+        pins = deployed_pins(self.state)
+        images = ImageBuilder(self._client, self._namespace, pull=self._sources.pull, pins=pins)
+        return PrivateImages(self._client, self.state, images)
 
     def saved_project(self, stack: Stack) -> SavedProject:
         """Return what the conversion has read. stack: the result of `finish`."""
@@ -214,10 +222,12 @@ class ComposeConversion:
             if pin_of(task) is None
         }
         max_ages_s = _storage_of(draft).pin_max_ages_s
+        is_always_due = self._sources.resolve_image == "always"
         for job in draft.jobs:
             for _, task in job_tasks(job.job):
                 if (tag := registry_tag(task)) and (task.name, tag) not in completed:
-                    yield ImageRequest(job.id, task.name, tag, max_ages_s.get(task.name))
+                    max_age_s = 0 if is_always_due else max_ages_s.get(task.name)
+                    yield ImageRequest(job.id, task.name, tag, max_age_s)
 
     def _release(self, provide: Provide, job_ids: Collection[str]) -> Stack:
         return ValueHider(

@@ -68,9 +68,13 @@ class Pinner:
         self._deployed = {task.name: task for job in state.specs for _, task in job_tasks(job)}
         self._unpinned: dict[str, dict[str, None]] = {}
 
+    def kept_pins(self, requests: list[ImageRequest]) -> dict[str, ImagePin]:
+        """Return the pins of the tasks whose tags are unchanged, without a registry request."""
+        return {row.task: pin for row in requests if (pin := self._previous(row))}
+
     def pins(self, requests: list[ImageRequest]) -> dict[str, ImagePin]:
         """Return the pins by task. A tag that cannot be resolved has none, and produces a warning."""
-        pins = {row.task: pin for row in requests if (pin := self._previous(row))}
+        pins = self.kept_pins(requests)
         unpinned = [row for row in requests if row.task not in pins and self._is_deployed(row)]
         results = self._resolve(
             [
@@ -175,9 +179,7 @@ class Pinner:
 
     def _note_failure(self, row: ImageRequest, old: ImagePin | None, problem: str) -> None:
         if old and old.upload and not self._private:
-            problem += (
-                ". It was deployed with a `docker login`, which only `nomadpy up -pull` can use"
-            )
+            problem += ". It was deployed with a `docker login`, which only `nomadpy up -pull` and `stack deploy -with-registry-auth` can use"
         if self._pull and (old or self._is_deployed(row)):
             raise CliError(
                 one_line(

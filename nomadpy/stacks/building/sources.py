@@ -50,6 +50,8 @@ class Sources:
     ignore_mount_options: bool = False
     pull: bool = False
     force_recreate: bool = False
+    resolve_image: str = "changed"
+    """When to ask a registry for a tag's digest: `always`, if the tag has `changed`, or `never`."""
     saved: SavedProject | None = None
     """Replaces this machine's files, environment and Docker."""
     repeat_findings: bool = True
