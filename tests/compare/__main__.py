@@ -1,4 +1,4 @@
-"""`./run compare`: run the probes on Nomad and nomadpy, update the recordings, and report the differences."""
+"""`./run compare`: run the probes on Nomad, Docker Swarm and nomadpy, update the recordings, and report the differences."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from tests.compare.programs import NOMADPY, VERSION, NomadUnavailableError, find
 from tests.compare.registry import Probe, select
 from tests.compare.sandbox import CRASHED, observe
 from tests.compare.sequences import command as sequences
+from tests.compare.swarm import command as swarm
 
 
 def main() -> int:
@@ -39,6 +40,7 @@ def main() -> int:
         metavar="SECONDS",
         help="with --corpus: start no probes after this time",
     )
+    parser.add_argument("--swarm", action="store_true", help="compare only with Docker Swarm")
     sequences.add_arguments(parser)
     options = parser.parse_args()
     if options.sequences and (options.probes or options.corpus):
@@ -47,6 +49,8 @@ def main() -> int:
         parser.error("--simulated and --no-shrink need --sequences")
     if options.corpus and options.probes:
         parser.error("--corpus takes no probe names")
+    if options.swarm and (options.probes or options.corpus or options.sequences):
+        parser.error("--swarm cannot be combined with probe names, --corpus or --sequences")
     probes = select(options.probes)
     if not probes:
         parser.error(f"no probe matches; there are: {', '.join(probe.name for probe in select())}")
@@ -62,12 +66,25 @@ def main() -> int:
                 budget_s=options.budget,
             )
             return 0 if clean else 1
-        if not options.recorded and not record(probes):
-            return 1
-        return 0 if options.record or compare(probes, show_all=options.all) else 1
+        is_clean = options.swarm or with_nomad(probes, options)
+        if not options.probes:
+            is_clean &= with_swarm(options)
+        return 0 if is_clean else 1
     except (NomadUnavailableError, PermissionError, FileNotFoundError) as error:
         print(f"Error: {error}", file=sys.stderr)
         return 2
+
+
+def with_nomad(probes: list[Probe], options: argparse.Namespace) -> bool:
+    if not options.recorded and not record(probes):
+        return False
+    return options.record or compare(probes, show_all=options.all)
+
+
+def with_swarm(options: argparse.Namespace) -> bool:
+    if not options.recorded:
+        swarm.record()
+    return options.record or swarm.compare(show_all=options.all)
 
 
 def record(probes: list[Probe]) -> bool:
