@@ -28,6 +28,7 @@ from nomadpy.runtime.units import SECOND
 
 POLL_S = 0.5
 _FORWARD, _STARTED, _BACK = "forward", "started", "back"
+_INCOMPLETE = "The move is incomplete. Run the command again to resume."
 
 
 class _FailedError(Exception):
@@ -73,9 +74,10 @@ class Move:
         try:
             return self._finish()
         except CliError as error:
-            raise CliError(
-                f"{error}\nThe move is incomplete. Run the command again to resume."
-            ) from error
+            raise CliError(f"{error}\n{_INCOMPLETE}") from error
+        except KeyboardInterrupt:
+            self._setting.target.warn(_INCOMPLETE)
+            raise
 
     def _begin(self, plan: MovePlan) -> None:
         job = plan.job

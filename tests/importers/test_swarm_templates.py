@@ -158,6 +158,15 @@ def test_outside_the_cluster_network_names_are_in_etc_hosts():
     assert names == ["db", "tasks.db", "s_db", "tasks.s_db", "zk${nomadpy.slot}", "zk1", "zk2"]
 
 
+@pytest.mark.parametrize(
+    "service",
+    [{"hostname": "zk{{.Task.Slot}}"}, {"hostname": "{{.Node.Hostname}}", "expose": ["80"]}],
+)
+def test_a_hostname_that_cannot_resolve_fails_strict(service):
+    report = convert(service, routed=False).report
+    assert [row.path for row in report if row.fails_strict] == ["services.db.hostname"]
+
+
 def test_a_deployed_stack_is_not_replaced_for_names_that_it_does_not_use():
     released = job_of(convert({"expose": ["80"]}, routed=False))
     config = released["TaskGroups"][0]["Tasks"][0]["Config"]

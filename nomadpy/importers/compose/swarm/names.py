@@ -52,6 +52,8 @@ def publish_hostname(project: Project, workload: Workload) -> None:
     elif MARK in group.hostname.replace(SLOT, "").replace(INDEX, ""):
         field.blocks("other containers can resolve this hostname only in the cluster network")
     elif MARK in group.hostname:
+        if not group.endpoints:
+            field.blocks("outside the cluster network, it resolves only if `expose` lists a port")
         for endpoint in group.endpoints:
             if endpoint.hosts:
                 endpoint.members = [group.hostname.replace(INDEX, "{}")]

@@ -58,6 +58,14 @@ def test_a_datanode_syncs_a_block_before_it_acknowledges_it():
     assert "<name>dfs.datanode.synconclose</name><value>true<" in files["local/conf/hdfs-site.xml"]
 
 
+def test_no_daemon_can_turn_its_address_into_a_name_that_resolves_to_loopback():
+    tasks = [task for group in example("cluster.hcl").task_groups for task in group.tasks]
+    for task in (task for task in tasks if task.driver == "java"):
+        assert "-Djdk.net.hosts.file=/local/conf/hosts" in task.config["jvm_options"]
+        files = {template.dest_path: template.embedded_tmpl for template in task.templates}
+        assert [line.split()[0] for line in files["local/conf/hosts"].splitlines()] == ["127.0.0.1"]
+
+
 def test_all_clients_share_one_home_directory():
     assert example("submit.hcl").task_groups[0].tasks[0].env["HADOOP_USER_NAME"] == "nobody"
 
