@@ -212,6 +212,13 @@ class ServiceFault(ServiceFaultSpec, frozen=True, kw_only=True, omit_defaults=Tr
         return f"{self.job}:{self.port}" if self.port else self.job
 
 
+class JobAddress(Wire, frozen=True, kw_only=True):
+    """An address at which other jobs reach a job. A Port of 0 stands for all of them."""
+
+    address: str = ""
+    port: int = 0
+
+
 class FaultMember(Wire, frozen=True, kw_only=True):
     """A job, or one of its replicas as in StoredFault."""
 

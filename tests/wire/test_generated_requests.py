@@ -49,6 +49,7 @@ ENDLESS = (
     "/v1/agent/monitor/export",
     "/v1/client/allocation/{alloc}/exec",
     "/v1/client/allocation/{alloc}/port-forward",
+    "/v1/client/allocation/{alloc}/relay",
     "/v1/job/{job}/action",
 )
 """Streams; they have tests of their own."""

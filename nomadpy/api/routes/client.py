@@ -13,7 +13,7 @@ from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, go_bool, go_int, query_options, token_of
 from nomadpy.api.response import JSON, read_response, stream_response, write_response
-from nomadpy.api.routes.exec import exec_, port_forward
+from nomadpy.api.routes.exec import exec_, port_forward, relay
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method
@@ -275,6 +275,7 @@ ROUTES = [
     Route("PUT POST", "/v1/client/allocation/{id}/signal", alloc_signal),
     StreamRoute("GET", "/v1/client/allocation/{id}/exec", exec_),
     StreamRoute("GET", "/v1/client/allocation/{id}/port-forward", port_forward),
+    StreamRoute("GET", "/v1/client/allocation/{id}/relay", relay),
     Route("GET", "/v1/client/fs/ls/{id}", files_list),
     Route("GET", "/v1/client/fs/stat/{id}", files_stat),
     StreamRoute("GET", "/v1/client/fs/cat/{id}", files_cat),

@@ -23,7 +23,7 @@ from nomadpy.models import calls
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.method import StreamMethod
-from nomadpy.rpc.methods import client
+from nomadpy.rpc.methods import client, faults
 from nomadpy.runtime.errors import (
     InvalidRequestError,
     NomadError,
@@ -80,6 +80,13 @@ async def port_forward(api: Api, request: web.Request) -> web.StreamResponse:
         raise InvalidRequestError("query parameter port must be a port label or number")
     start = PortForwardStart(alloc_id=request.match_info["id"], task="", port=port)
     return await _run(api, request, start, client.ALLOC_PORT_FORWARD)
+
+
+async def relay(api: Api, request: web.Request) -> web.StreamResponse:
+    """GET (websocket) /v1/client/allocation/:id/relay. faults/relay/messages.py describes the messages."""
+    query_options(api, request)
+    start = calls.ExecStart(alloc_id=request.match_info["id"], task="")
+    return await _run(api, request, start, faults.RELAY)
 
 
 async def _run(

@@ -83,6 +83,7 @@ ROUTES = [
     Route("GET", "/v1/faults", reader(faults.LIST_SERVICES)),
     Route("PUT POST", "/v1/faults", _submitter(faults.START_SERVICE)),
     Route("PUT POST", "/v1/faults/check", _submitter(faults.CHECK_SERVICE)),
+    Route("GET", "/v1/faults/addresses/{id}", reader(faults.ADDRESSES)),
     Route("GET", "/v1/fault/{id}", reader(faults.READ_SERVICE)),
     Route("DELETE", "/v1/fault/{id}", writer(faults.STOP_SERVICE)),
 ]

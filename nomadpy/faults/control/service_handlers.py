@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nomadpy.models.calls import ExecStart
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
 from nomadpy.models.faults import LONGEST_S, FaultKey
+from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import faults
 from nomadpy.runtime import logs
@@ -37,9 +40,11 @@ class ServiceFaults:
         self._runners = runners
         self._volumes = volumes
         self._faults: dict[FaultKey, LocalFault] = {}
+        self._relay_counts = Counter[str]()
         self._new: asyncio.Queue[FaultKey] = asyncio.Queue()
         calls.register(faults.APPLY, self._apply)
         calls.register(faults.CHECK_ON_NODE, self._check)
+        calls.register_stream(faults.RELAY, self._relay)
 
     async def run(self) -> None:
         """Clean up after the previous agent, and then run faults until canceled."""
@@ -70,6 +75,11 @@ class ServiceFaults:
 
     async def _check(self, _: CallContext, order: ServiceFaultOrder) -> ServiceFaultProgress:
         return await self._fault_for(order).check()
+
+    async def _relay(self, _: CallContext, request: ExecStart, stream: Stream) -> None:
+        from nomadpy.faults.relay.session import serve
+
+        await serve(self._runners().get(request.alloc_id), stream, self._relay_counts)
 
     def _fault_for(self, order: ServiceFaultOrder) -> LocalFault:
         from nomadpy.faults.control.service_fault import LocalFault

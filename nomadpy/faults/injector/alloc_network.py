@@ -19,12 +19,10 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.agent.resets.sockets import abort, list_sockets
-from nomadpy.faults.injector.instructions import Link
-from nomadpy.faults.injector.iptables_rules import COMMAND_S, program_for
+from nomadpy.faults.injector.namespaces import enter_namespace, ip_versions, replace_rules
 from nomadpy.faults.injector.network import PacketVerdicts
 from nomadpy.faults.injector.packet_queue import PacketQueue
 from nomadpy.faults.injector.traffic import CUTS, REJECT_MARK, Traffic, rules_for
-from nomadpy.runtime import libc, programs
 
 _REPORT_INTERVAL_S = 0.1
 _QUERY_BYTES = 512
@@ -57,7 +55,7 @@ class _Injector:
         self._traffic = Traffic()
         self._rejected = 0
         self._is_rejecting = settings.kind in ("reset", "dns")
-        self._ip_versions = (4, 6) if _has_ipv6() else (4,)
+        self._ip_versions = ip_versions()
 
     async def run(self) -> None:
         loop, settings = asyncio.get_running_loop(), self._settings
@@ -117,20 +115,8 @@ class _Injector:
                 self._queue.decide(packet, accept=True)
 
     def _replace_rules(self, ip_version: int, rules: dict[str, list[str]]) -> None:
-        """Each table changes atomically, so no packet slips through when the selection changes."""
-        program = program_for(Link(address="::" if ip_version == 6 else ""))
-        script = []
-        for table in ("filter", "mangle"):
-            existing = programs.run([program, "-w", "-t", table, "-S"], COMMAND_S).stdout
-            changes = [f"-D{line[2:]}" for line in existing.splitlines() if self._tag in line]
-            changes += [
-                f"-I {rule} -m comment --comment {self._tag}" for rule in rules.get(table, ())
-            ]
-            if changes:
-                script += [f"*{table}", *changes, "COMMIT\n"]
-        if script:
-            command = [f"{program}-restore", "-w", "--noflush"]
-            programs.run(command, COMMAND_S, stdin="\n".join(script))
+        tables = {table: rules.get(table, ()) for table in ("filter", "mangle")}
+        replace_rules(ip_version, self._tag, tables)
 
     def _report_periodically(self, previous: int) -> None:
         count = self._report(previous)
@@ -149,20 +135,10 @@ def _gateways() -> list[str]:
     return sorted(socket.inet_ntoa(gateway.to_bytes(4, sys.byteorder)) for gateway in gateways)
 
 
-def _has_ipv6() -> bool:
-    """Whether the namespace has an IPv6 address of global scope."""
-    path = Path("/proc/self/net/if_inet6")
-    return path.exists() and any(line.split()[3] == "00" for line in path.read_text().splitlines())
-
-
 def _main() -> None:
     settings = msgspec.json.decode(sys.argv[1], type=Settings)
     try:
-        with open(settings.namespace, "rb") as namespace:
-            inode = os.fstat(namespace.fileno()).st_ino
-            if inode != settings.inode or inode == os.stat("/proc/self/ns/net").st_ino:
-                sys.exit(f"{settings.namespace} is not the allocation's network namespace")
-            libc.setns(namespace.fileno(), libc.CLONE_NEWNET)
+        enter_namespace(settings.namespace, settings.inode)
         asyncio.run(_Injector(settings).run())
     except OSError as error:
         sys.exit(" ".join(str(error).split()))

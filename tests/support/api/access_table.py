@@ -258,6 +258,7 @@ ROWS = [
     # A WebSocket upgrades before authentication; test_access_matrix.py covers it.
     Row("GET", "/v1/client/allocation/{alloc}/exec", OPEN, 400, query="command=[]"),
     Row("GET", "/v1/client/allocation/{alloc}/port-forward", OPEN, 400),
+    Row("GET", "/v1/client/allocation/{alloc}/relay", OPEN, 400),
     Row("GET", "/v1/client/fs/ls/{alloc}", "namespace:read-fs", missing=404),
     Row("GET", "/v1/client/fs/stat/{alloc}", "namespace:read-fs", missing=404, query="path=alloc"),
     Row(
@@ -363,6 +364,7 @@ ROWS = [
     Row("GET", "/v1/faults", "namespace:read-job"),
     Row("PUT POST", "/v1/faults", "namespace:alloc-lifecycle", 400, body={"Fault": "x"}),
     Row("PUT POST", "/v1/faults/check", "namespace:alloc-lifecycle", 400, body={"Fault": "x"}),
+    Row("GET", "/v1/faults/addresses/none", "namespace:read-job", 404),
     Row("GET", "/v1/fault/none", "namespace:read-job", 404),
     Row("DELETE", "/v1/fault/none", "namespace:alloc-lifecycle", 404),
     Row("GET", "/debug/pprof/", OPEN, 404),

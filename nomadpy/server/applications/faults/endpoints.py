@@ -26,7 +26,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.faults.amounts import check_duration
 from nomadpy.server.applications.faults.keeper import FaultKeeper
-from nomadpy.server.applications.faults.targets import new_fault
+from nomadpy.server.applications.faults.targets import job_addresses, new_fault
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.endpoint_base import Services, done, written
 from nomadpy.server.kernel.problems import MAX_TEXT, digest
@@ -34,7 +34,7 @@ from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.storage.volume_replicas.failover import max_age_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
-from nomadpy.state.schema import ALERT_SILENCES, CLUSTER_SETTINGS, SERVICE_FAULTS
+from nomadpy.state.schema import ALERT_SILENCES, ALLOCS, CLUSTER_SETTINGS, SERVICE_FAULTS
 
 log = logs.get(__name__)
 
@@ -49,6 +49,7 @@ class FaultEndpoints:
         services.router.register(methods.READ_SERVICE, self.read)
         services.router.register(methods.STOP_SERVICE, self.stop)
         services.router.register(methods.LIST_SERVICES, self.active)
+        services.router.register(methods.ADDRESSES, self.addresses)
         services.router.register(methods.NODE_POLICY, self.node_policy)
         services.router.register(methods.ANNOUNCE, self.announce)
 
@@ -96,6 +97,15 @@ class FaultEndpoints:
             return Found(index=snapshot.table_index(SERVICE_FAULTS.name), value=faults)
 
         return await self._queries.answer(request.options, [("table", SERVICE_FAULTS.name)], read)
+
+    async def addresses(self, _: CallContext, request: calls.Read) -> Answer:
+        """List a job's addresses, by which an exploration recognizes the calls to it."""
+
+        def read(snapshot: Snapshot) -> Found:
+            addresses = job_addresses(snapshot, namespace_of(request), request.id)
+            return Found(index=snapshot.table_index(ALLOCS.name), value=addresses)
+
+        return await self._queries.answer(request.options, [("table", ALLOCS.name)], read)
 
     async def node_policy(self, _: CallContext, _request: calls.Read) -> NodeFaultPolicy:
         """Respond from this server's state, because an earlier fault may have broken quorum."""

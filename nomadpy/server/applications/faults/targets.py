@@ -17,6 +17,7 @@ from nomadpy.models.faults import (
     SPLIT,
     FaultEffect,
     FaultMember,
+    JobAddress,
     ServiceFault,
     ServiceFaultSpec,
     StoredFault,
@@ -149,6 +150,15 @@ def destination_of(state: Reads, fault: ServiceFault, node_id: str) -> FaultDest
     if fault.port:
         return _port_destination(state, job, node_id, fault.port)
     return _job_destination(state, job, node_id)
+
+
+def job_addresses(state: Reads, namespace: str, job_id: str) -> list[JobAddress]:
+    """Return the addresses at which callers on any node reach a job. Raises NotFoundError."""
+    job = state.job(namespace, job_id)
+    if job is None:
+        raise NotFoundError(f'job "{job_id[:128]}" not found in namespace "{namespace}"')
+    endpoints = _job_destination(state, job, "").endpoints
+    return [JobAddress(address=address, port=port) for address, port in endpoints]
 
 
 def member_destinations(
