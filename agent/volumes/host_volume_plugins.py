@@ -23,6 +23,7 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.agent.state.local_state import VolumeRecord
+from nomadpy.agent.volumes import preview_disks
 from nomadpy.agent.volumes.preview_disks import PreviewDisk
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_chaos_preview_job
 from nomadpy.runtime import logs
@@ -243,10 +244,9 @@ async def find_plugins(
     volumes_dir: Path, plugin_dir: Path, node_pool: str
 ) -> dict[str, VolumePlugin]:
     """Return the plugins by ID: the built-in ones, and every executable that responds to `fingerprint`."""
-    plugins: dict[str, VolumePlugin] = {
-        MKDIR: MkdirPlugin(volumes_dir),
-        PREVIEW_DISK_PLUGIN: PreviewDiskPlugin(volumes_dir),
-    }
+    plugins: dict[str, VolumePlugin] = {MKDIR: MkdirPlugin(volumes_dir)}
+    if await asyncio.to_thread(preview_disks.is_supported):
+        plugins[PREVIEW_DISK_PLUGIN] = PreviewDiskPlugin(volumes_dir)
     paths = await asyncio.to_thread(_executables, plugin_dir)
     versions = await asyncio.gather(*(_fingerprint(path) for path in paths))
     for path, version in zip(paths, versions, strict=True):

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import fcntl
 import os
+import shutil
 import struct
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -115,6 +116,11 @@ class PreviewDisk:
     def _shut_down(self) -> None:
         with self.root() as descriptor:
             fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _NO_LOG_FLUSH)
+
+
+def is_supported() -> bool:
+    """Return whether this host has loop devices and mkfs.ext4."""
+    return os.path.exists("/dev/loop-control") and shutil.which("mkfs.ext4") is not None
 
 
 async def wait_for_power(path: str) -> None:

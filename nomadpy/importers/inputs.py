@@ -36,6 +36,8 @@ class Sandbox:
     cuts_power: bool = False
     fills_disks: bool = False
     trusts_commands: bool = False
+    outside_names: dict[str, str] = field(default_factory=dict)
+    """The host name that each of the `egress` addresses came from, if any."""
     host_names: set[str] = field(default_factory=set)
     ports: dict[int, int] = field(default_factory=dict)
 

@@ -100,6 +100,9 @@ class Options:
     traffic: str = ""
     expected: Sequence[tuple[str, str]] = ()
     is_subset: bool = False
+    replays: Sequence[tuple[str, str]] = ()
+    """The failures and calls that an exploration tries, instead of all."""
+    with_kills: bool = False
 
     @property
     def shell_commands(self) -> dict[str, str]:
@@ -193,14 +196,7 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         raise CliError("\n".join([*notes, "None of the faults applies."]), status=NOT_INJECTED)
     notes += application.honor_durations(options.steps)
 
-    probes = application.probes = Probes(services, options.template)
-    if services.sandbox:
-        check_commands(options.shell_commands, services.sandbox)
-        check_variables(options.shell_commands, probes.variables())
-    options = options.with_variables(probes.variables())
-    own = [probes.target(request) for request in options.requests]
-    if probes.has_urls and not (own or options.commands or options.write or options.traffic):
-        own = _busiest(services, probes)
+    options, probes, own = _own_probes(options, application)
     automatic = [t for t in probes.automatic() if t.name not in {target.name for target in own}]
     room = max(0, MAX_PROBES - len(own) - len(options.commands) - bool(options.traffic))
     notes += [
@@ -238,6 +234,37 @@ def plan_application(options: Options, application: DeployedApplication) -> Plan
         time_limit_s=options.time_limit_s or BASELINE_S,
     )
     return _checked(Plan(settings, notes, replay), is_subset=options.is_subset)
+
+
+def plan_requests(options: Options, application: DeployedApplication) -> Plan:
+    """Plan only the requests and checks. The application's own URLs are used if the user gave no request. Raises CliError."""
+    notes = _check_health(application)
+    has_requests = bool(options.requests or options.commands or options.write)
+    options, probes, targets = _own_probes(options, application)
+    if not has_requests:
+        targets = list({target.name: target for target in (*probes.automatic(), *targets)}.values())
+        notes += probes.notes
+    if len(targets) + len(options.commands) > MAX_PROBES:
+        raise UsageError(
+            f"Too many probes: {len(targets) + len(options.commands)} (the limit is {MAX_PROBES})"
+        )
+    return Plan(_settings(options, targets, probes, STEADY), notes)
+
+
+def _own_probes(
+    options: Options, application: DeployedApplication
+) -> tuple[Options, Probes, list[Target]]:
+    """Return the options with the application's addresses, and the user's probes or else those of the busiest paths."""
+    services = application.services
+    probes = application.probes = Probes(services, options.template)
+    if services.sandbox:
+        check_commands(options.shell_commands, services.sandbox)
+        check_variables(options.shell_commands, probes.variables())
+    options = options.with_variables(probes.variables())
+    own = [probes.target(request) for request in options.requests]
+    if probes.has_urls and not (own or options.commands or options.write or options.traffic):
+        own = _busiest(services, probes)
+    return options, probes, own
 
 
 def _busiest(services: Services, probes: Probes) -> list[Target]:
@@ -361,6 +388,7 @@ def _invariant(options: Options, probes: Probes | None) -> Invariant:
         request or options.invariant,
         timeout_s=options.template.timeout_s,
         patience_s=options.verify_timeout_s,
+        takes_id="CHAOS_ID" in options.invariant,
     )
 
 

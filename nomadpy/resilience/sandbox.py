@@ -6,11 +6,16 @@ import re
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network
 
+from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.routes.lookups import readable
 from nomadpy.importers.inputs import Sandbox
+from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.stacks.reporting.probes import resolve
 
+NO_PREVIEW_DISKS = "no node has loop devices (losetup) and mkfs.ext4"
+_MAX_NODES = 20
 _FIRST_PORTS = (12_000, 19_000)
 """Below the nodes' dynamic ports, with room for the 1,000 ports that a job can publish."""
 _JOB = re.compile(r"([A-Za-z0-9-]+/)?[\w-]+", re.ASCII)
@@ -30,7 +35,10 @@ def new_sandbox(allowed: Sequence[str], entropy: Entropy) -> Sandbox:
         elif _JOB.fullmatch(entry):
             sandbox.jobs.append(entry)
         else:
-            sandbox.egress += _blocks(entry)
+            blocks = _blocks(entry)
+            sandbox.egress += blocks
+            if _HOST_NAME.fullmatch(entry):
+                sandbox.outside_names.update(dict.fromkeys(blocks, entry))
     return sandbox
 
 
@@ -46,6 +54,17 @@ def _blocks(entry: str) -> list[str]:
             f'-allow-outside "{entry[:80]}" must be a job ID, a host name, an IPv4 address or CIDR block, '
             '"network" or "commands", without a port'
         ) from error
+
+
+def has_preview_disks(client: Client) -> bool:
+    """Return whether a node can hold volumes that a fault may fill or cut off. Without permission to check, assume so."""
+    nodes = readable(client, "/v1/nodes")
+    if nodes is None:
+        return True
+    ready = [node["ID"] for node in nodes if node["Status"] == "ready"][:_MAX_NODES]
+    details = (client.get(f"/v1/node/{escaped(node_id)}") for node_id in ready)
+    attribute = f"plugins.host_volume.{PREVIEW_DISK_PLUGIN}.version"
+    return any(attribute in node["Attributes"] for node in details)
 
 
 def check_commands(commands: Mapping[str, str], sandbox: Sandbox) -> None:

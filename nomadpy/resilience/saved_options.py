@@ -12,15 +12,17 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.building.sources import Sources
 
 FILE_NAME = "nomadpy-chaos.yaml"
-SELECTION = frozenset(("fault", "schedule", "seed", "time-limit"))
+SELECTION = frozenset(("explore", "fault", "replay", "schedule", "seed", "time-limit"))
 """These choose the faults together, so one of them on the command line replaces them all."""
 _LISTS = (
-    "abort-if", "allow-outside", "cookie", "expect-body", "fault", "header", "probe", "probe-command", "require",
+    "abort-if", "allow-outside", "cookie", "expect-body", "fault", "header", "probe", "probe-command", "replay",
+    "require",
 )  # fmt: skip
 _TEXTS = (
     "expect", "invariant", "rate", "recovery-timeout", "schedule", "settle", "time-limit", "timeout", "traffic",
     "verify", "verify-timeout", "write",
 )  # fmt: skip
+_SWITCHES = ("explore", "preview", "with-kills")
 
 
 def read_saved_options(path: str, given: Mapping[str, object]) -> dict[str, object]:
@@ -43,12 +45,12 @@ def _value(name: str, field: Field) -> object:
         return [_text(item) for item in field.each()]
     if name in _TEXTS:
         return _text(field)
-    if name == "preview":
+    if name in _SWITCHES:
         field.required()
         return field.flag()
     if name == "seed":
         return field.integer()
-    known = ", ".join(sorted((*_LISTS, *_TEXTS, "preview", "seed")))
+    known = ", ".join(sorted((*_LISTS, *_TEXTS, *_SWITCHES, "seed")))
     raise field.error(f"is not an option of this file. The options are: {known}")
 
 

@@ -42,6 +42,11 @@ def in_sentence(names: Iterable[str]) -> str:
     return f"{', '.join(others)} and {last}" if others else last
 
 
+def counted(count: int, noun: str) -> str:
+    """Return "1 call" or "2 calls", for a noun with a regular plural."""
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"
+
+
 def size(count: float) -> str:
     """Format a byte count in binary units."""
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):

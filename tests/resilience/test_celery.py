@@ -1,13 +1,10 @@
 """Celery acknowledges a task before it runs, so by default a killed worker loses the tasks that it has started."""
 
-import subprocess
-
 import pytest
 
 from tests.support.docker_daemon import IMAGE
 from tests.support.docs.doc_blocks import ROOT
-from tests.support.drill.application_images import base_archive
-from tests.support.drill.reference_applications import Django
+from tests.support.faults.order_project import unpack_debian
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -25,10 +22,7 @@ REDIS = (
 
 @pytest.fixture(scope="module")
 def debian(tmp_path_factory):
-    """Unpack the Django drill's packages. Mounting them is much faster than uploading an image."""
-    root = tmp_path_factory.mktemp("debian")
-    subprocess.run(["tar", "-xf", base_archive(Django.packages), "-C", root, "./usr"], check=True)
-    return root
+    return unpack_debian(tmp_path_factory.mktemp("debian"))
 
 
 def deploy(project, debian):

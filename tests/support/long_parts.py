@@ -75,6 +75,7 @@ PARTS = {
     "e2e-other": "e2e/*",
     "agent": "agent/*",
     "resilience-previews": "resilience/test_celery.py resilience/test_previews.py",
+    "exploration": "resilience/exploration/*",
     "resilience": "resilience/*",
     "faults": "faults/* jepsen/*",
     "clients": "clients/* compare/* consul/* sdk/* vault/* wire/*",

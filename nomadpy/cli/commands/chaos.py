@@ -22,6 +22,8 @@ NO_VERDICT = 3
     "caller's link (web/db), which can lead outside the cluster (web/api.example.com:443). "
     "split=web+db#0/db#1 partitions services or replicas into groups. With -preview, power-cut=TARGET "
     "kills it and discards its unsynced writes, and volume-full=TARGET fills its volumes.\n\n"
+    "With -explore, it instead records the calls that each request makes on a preview, and repeats the request "
+    "while failing each call in each way. -replay repeats one of its findings.\n\n"
     "A custom fault is a pair of shell commands: one starts it and one stops it. "
     "The stop command always runs, even if you press Ctrl-C or this command is killed.\n\n"
     f"If the cluster allows it, nodes can also inject {FORMS}.\n\n"
@@ -36,6 +38,17 @@ NO_VERDICT = 3
         Flag("yes", "Do not ask for confirmation."),
         Flag("dry-run", "Show the plan, try the GET probes, and exit."),
         Flag("preview", "Deploy a temporary copy of the Compose project, test it, and remove it."),
+        Flag(
+            "explore",
+            "On a preview, fail each call that the requests make, one at a time, and check the data afterward. "
+            "This lowers the defaults of -timeout (10s), -settle (1.5s), -verify-timeout and -recovery-timeout (30s).",
+        ),
+        Flag("with-kills", "With -explore, also kill the caller after each call. This is slow."),
+        many(
+            "replay",
+            "Try only this failure from -explore, such as 'lose-reply=web/pay POST /charge'. Can be repeated.",
+            "failure",
+        ),
         many(
             "allow-outside",
             'A job, host name or CIDR block that the preview may connect to, or "network" for all of them. '
@@ -184,6 +197,7 @@ NO_VERDICT = 3
     operands=(0, 1),
     examples=(
         "nomadpy chaos",
+        "nomadpy chaos -explore -probe 'POST /orders id=$CHAOS_ID' -invariant 'GET /audit'",
         "nomadpy chaos -yes -schedule 'cut=db@5s+10s' -require 'recovery < 10s' shop",
     ),
     error_status=NO_VERDICT,

@@ -41,6 +41,7 @@ def tests_application(call: Call) -> bool:
     return bool(
         call.operands
         or options.on("preview")
+        or explores(call)
         or options.many("f")
         or options.text("traffic")
         or options.given.keys().isdisjoint(("probe", "probe-command", "write", "verify"))
@@ -48,6 +49,11 @@ def tests_application(call: Call) -> bool:
         or any(request.is_path for request in _check_requests(call))
         or service_faults(call)
     )
+
+
+def explores(call: Call) -> bool:
+    """Whether the command fails single calls, instead of injecting faults that last."""
+    return call.options.on("explore") or bool(call.options.many("replay"))
 
 
 def service_faults(call: Call) -> list[str]:
@@ -59,6 +65,12 @@ def service_faults(call: Call) -> list[str]:
 def options_of(call: Call) -> Options:
     """Validate the flags without contacting the cluster."""
     options, is_application = call.options, tests_application(call)
+    if not explores(call) and options.on("with-kills"):
+        raise UsageError("-with-kills requires -explore")
+    if not explores(call) and "CHAOS_ID" in options.text("invariant"):
+        raise UsageError(
+            "Only -explore sets $CHAOS_ID for -invariant. Check all data at once instead."
+        )
     faults = _faults(options.many("fault-start"), options.many("fault-stop"))
     faults |= _node_faults(call, faults)
     limit_s, written = _seconds(call, "time-limit", 0.0), options.text("schedule")
@@ -321,3 +333,15 @@ def _statuses(words: str) -> frozenset[int]:
     if not all(re.fullmatch(r"[1-5]\d\d", word, re.ASCII) for word in codes):
         raise UsageError(f'-expect must be a list of status codes such as 200,204, not "{words}"')
     return frozenset(map(int, codes))
+
+
+def write_file(call: Call, flag: str, content: str, mode: str = "w") -> None:
+    """Write to the path that a flag names, if it is set."""
+    if path := call.options.text(flag):
+        try:
+            with open(path, mode, encoding="utf-8", errors="replace") as file:
+                file.write(content)
+        except OSError as error:
+            raise UsageError(
+                f'Cannot write -{flag} "{path}": {error.strerror}. Check the directory and its permissions.'
+            ) from error

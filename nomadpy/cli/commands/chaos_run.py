@@ -13,14 +13,20 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands import chaos_cluster
-from nomadpy.cli.commands.chaos_options import options_of, service_faults, tests_application
+from nomadpy.cli.commands.chaos_options import (
+    explores,
+    options_of,
+    service_faults,
+    tests_application,
+    write_file,
+)
+from nomadpy.cli.commands.chaos_preview import temporary_preview
 from nomadpy.cli.commands.node.faults import LEADER, parse_fault
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import agreed, warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run
-from nomadpy.cli.progress.follow import INTERRUPTED
 from nomadpy.cli.progress.stderr_tail import NewLogLines
 from nomadpy.faults.chaos.findings import assess
 from nomadpy.faults.chaos.outcome import Outcome
@@ -29,7 +35,7 @@ from nomadpy.faults.chaos.run import Settings
 from nomadpy.faults.chaos.summary import NOT_INJECTED, as_json, judged, junit
 from nomadpy.faults.chaos.verdict import rows
 from nomadpy.local.application import application_files
-from nomadpy.models.faults import KILL_TASK, POWER_CUT, VOLUME_FULL
+from nomadpy.models.faults import KILL_TASK
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.preparation import (
     Options,
@@ -39,22 +45,23 @@ from nomadpy.resilience.preparation import (
     plan_probes,
     without_effects,
 )
-from nomadpy.resilience.sandbox import check_commands, new_sandbox
 from nomadpy.resilience.saved_options import FILE_NAME, SELECTION, read_saved_options
 from nomadpy.resilience.services import Services
-from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
-
-PREVIEW_TTL_S = 4 * 3600
-"""The servers delete a preview this long after its schedule, in case this command is killed."""
 
 
 def run(call: Call) -> int:
     """Run the test that the flags describe, and return its exit code."""
-    options = _with_saved_options(call)
+    typed = dict(call.options.given)
+    is_subset = _add_saved_options(call)
+    if explores(call):
+        from nomadpy.cli.commands import chaos_explore
+
+        return chaos_explore.run(call, typed)
+    options = dataclasses.replace(options_of(call), is_subset=is_subset)
     logs = NewLogLines()
     for flag in ("report", "junit"):
-        _write(call, flag, "", mode="a")
+        write_file(call, flag, "", mode="a")
     repair_timeouts()
     # Only the results go to stdout, so that -json can be piped.
     with contextlib.ExitStack() as cleanup:
@@ -89,8 +96,11 @@ def run(call: Call) -> int:
     return status
 
 
-def _with_saved_options(call: Call) -> Options:
-    """Add the project's saved options to the flags, if the command tests that project."""
+def _add_saved_options(call: Call) -> bool:
+    """Add the project's saved options to the flags, if the command tests that project.
+
+    Return whether the saved objectives were written for more faults than the flags select.
+    """
     given = call.options.given
     paths = []
     if not call.operands and tests_application(call):
@@ -108,9 +118,9 @@ def _with_saved_options(call: Call) -> Options:
         warn(f"Warning: {misnamed} is not read. Rename it to {FILE_NAME}.")
     elif call.operands and os.path.lexists(FILE_NAME):
         warn(f"Warning: {FILE_NAME} is not read when you name a stack or job.")
-    if has_exceptions and not call.options.on("preview"):
+    if has_exceptions and not (call.options.on("preview") or explores(call)):
         raise UsageError("-allow-outside requires -preview")
-    return dataclasses.replace(options_of(call), is_subset=is_subset)
+    return is_subset
 
 
 @contextlib.contextmanager
@@ -122,8 +132,8 @@ def _services(call: Call, options: Options) -> Iterator[Services]:
     if call.operands:
         yield Services(call.client, call.operand())
     elif call.options.on("preview"):
-        with _preview(call, options) as services:
-            yield services
+        with temporary_preview(call, options) as preview:
+            yield preview.services
     else:
         yield _project_services(call)
 
@@ -148,46 +158,6 @@ def _project_services(call: Call) -> Services:
     if namespace := min(namespaces):
         client = Client(client.settings._replace(namespace=namespace), listener=client.listener)
     return Services(client, "" if names_jobs and not stack_jobs(client, name) else name)
-
-
-@contextlib.contextmanager
-def _preview(call: Call, options: Options) -> Iterator[Services]:
-    from nomadpy.cli.commands.importing import sources_of
-    from nomadpy.cli.commands.up import deploy_preview
-    from nomadpy.stacks.building.previews import original_stack, preview_stack, remove_preview
-
-    if call.options.on("dry-run"):
-        raise UsageError("-dry-run cannot plan a -preview, which would have to be deployed first")
-    if any(fault.own_timer for fault in options.faults.values()):
-        raise UsageError("-preview takes no node faults, because they affect more than the copy")
-    branch = f"chaos-{SystemEntropy().uuid()[:8]}"
-    sources = sources_of(call, application_files(call.options.many("f")), "")
-    sandbox = new_sandbox(call.options.many("allow-outside"), SystemEntropy())
-    sandbox.cuts_power = any(name.startswith(POWER_CUT) for name in service_faults(call))
-    sandbox.fills_disks = any(name.startswith(VOLUME_FULL) for name in service_faults(call))
-    check_commands(options.shell_commands, sandbox)
-    sources = dataclasses.replace(sources, sandbox=sandbox)
-    stack = preview_stack(sources, branch)
-    length_s = max([options.time_limit_s, *(step.end_s for step in options.steps)])
-    try:
-        if deploy_preview(call, sources, branch, round(PREVIEW_TTL_S + length_s) * 10**9):
-            raise CliError(
-                "The preview did not deploy, so no faults were started. If it needs something outside the project, add -allow-outside."
-            )
-        yield Services(call.client, stack, sandbox, original_stack(sources))
-    except CliError as error:
-        # The rollout's own message says that it continues.
-        if error.status == INTERRUPTED:
-            raise CliError("Interrupted.", status=INTERRUPTED) from error
-        raise
-    finally:
-        down = format_command(call.client.settings, "down", ["-v", "-preview", branch])
-        warn(f"Removing the preview. If this is interrupted, run: {down}")
-        try:
-            remove_preview(call.client, stack, branch)
-            warn(f'Preview "{stack}" is down.')
-        except CliError as error:
-            warn(f'{error}\nThe servers delete preview "{stack}" when it expires.')
 
 
 def _touched_by_nodes(
@@ -241,9 +211,9 @@ def _report(call: Call, settings: Settings, outcome: Outcome) -> int:
             show_results(outcome, probe_rows, verdict, color=wants_color(call.options, sys.stdout))
     finally:
         if call.options.text("report"):
-            _write(call, "report", html(outcome, probe_rows, verdict))
+            write_file(call, "report", html(outcome, probe_rows, verdict))
         if call.options.text("junit"):
-            _write(call, "junit", junit(outcome))
+            write_file(call, "junit", junit(outcome))
     return status
 
 
@@ -255,14 +225,3 @@ def _suggest_repair(services: Services, outcome: Outcome) -> None:
         command = "job status" if name in down else "job restart"
         hint = format_command(services.client.settings, command, [job.id], namespace=job.namespace)
         warn(f"{name} may still be broken. Run: {hint}")
-
-
-def _write(call: Call, flag: str, content: str, mode: str = "w") -> None:
-    if path := call.options.text(flag):
-        try:
-            with open(path, mode, encoding="utf-8", errors="replace") as file:
-                file.write(content)
-        except OSError as error:
-            raise UsageError(
-                f'Cannot write -{flag} "{path}": {error.strerror}. Check the directory and its permissions.'
-            ) from error

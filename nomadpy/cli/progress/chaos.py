@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import sys
 import textwrap
+import threading
 from collections.abc import Iterator, Sequence
 
 from nomadpy.cli.core.output import say, table, warn
@@ -19,6 +20,9 @@ from nomadpy.faults.chaos.run import ChaosRun, Progress, Settings
 from nomadpy.faults.chaos.verdict import TRAFFIC, Row
 from nomadpy.faults.checkers.result import VERDICTS
 from nomadpy.faults.schedule import Step
+from nomadpy.resilience.exploration import report as explored
+from nomadpy.resilience.exploration.explorer import Explorer
+from nomadpy.resilience.exploration.results import Exploration
 from nomadpy.resilience.preparation import Plan
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line, one_line
@@ -32,6 +36,7 @@ _COLORS = {
     "skipped": "dim",
 }
 _RECENT = 30
+_PLAIN_PROGRESS_S = 9.0
 
 
 def show_plan(plan: Plan) -> None:
@@ -158,6 +163,50 @@ def show_results(outcome: Outcome, rows: Sequence[Row], verdict: str, *, color: 
             _wrapped(line)
     say()
     _wrapped(verdict, hanging="")
+
+
+@contextlib.contextmanager
+def watched_exploration(explorer: Explorer, *, color: bool) -> Iterator[None]:
+    """Show an exploration's progress on stderr: one line that changes on a terminal, and otherwise one every few seconds."""
+    is_over, started_s = threading.Event(), SystemClock().monotonic()
+
+    def status() -> str:
+        minutes, seconds = divmod(int(SystemClock().monotonic() - started_s), 60)
+        return one_line(f"{minutes}:{seconds:02}  {explorer.activity}")
+
+    def lines(_width: int) -> list[Line]:
+        return [] if is_over.is_set() else [[Span(status(), "bold")]]
+
+    def print_periodically() -> None:
+        while not is_over.wait(_PLAIN_PROGRESS_S):
+            warn(status())
+
+    with contextlib.ExitStack() as cleanup:
+        if is_terminal(sys.stderr):
+            block = LiveBlock(lines, color=color, stream=sys.stderr)
+            cleanup.enter_context(contextlib.closing(block))
+            explorer.report = block.above
+        else:
+            threading.Thread(target=print_periodically, name="progress", daemon=True).start()
+            explorer.report = warn
+        cleanup.callback(is_over.set)
+        yield
+
+
+def show_exploration(exploration: Exploration, replay: explored.ReplayCommand) -> None:
+    """Print the findings, and then what was and was not tried."""
+    for number, finding in enumerate(exploration.findings(), 1):
+        say()
+        _wrapped(f"{'Warning' if finding.is_warning else 'Finding'} {number}: {finding.sentence}")
+        say("\n" + each_line(f"  {line}" for line in explored.finding_lines(finding, replay)))
+    if rows := explored.coverage_rows(exploration):
+        say("\n" + table("Request|Call|Tried (! marks a finding)", rows))
+    for heading, texts in explored.closing_sections(exploration).items():
+        say(f"\n{heading}")
+        for text in texts:
+            _wrapped(one_line(text), "  ")
+    say()
+    _wrapped(explored.judged(exploration)[1], hanging="")
 
 
 def _show_logs(results: Sequence[FaultResult]) -> None:

@@ -15,24 +15,39 @@ _MAX_DIAGNOSIS = 200
 
 
 class Invariant:
-    """timeout_s: the limit for one attempt. patience_s: how long background work gets to restore the invariant."""
+    """A check that can be repeated.
 
-    def __init__(self, check: str | Request, *, timeout_s: float, patience_s: float) -> None:
+    timeout_s: the limit for one attempt. patience_s: how long background work gets to restore the invariant.
+    takes_id: whether it checks only the request whose ID is in $CHAOS_ID.
+    """
+
+    def __init__(
+        self, check: str | Request, *, timeout_s: float, patience_s: float, takes_id: bool = False
+    ) -> None:
         self._check = check
         self._timeout_s = timeout_s
         self.patience_s = patience_s
+        self.takes_id = takes_id
 
-    async def violation(self) -> str:
-        """Check once. Return "" if the invariant holds, or else a reason such as "exit code 1: 2 charges for order 7"."""
+    async def report(self, request_id: int | None = None) -> tuple[str, str]:
+        """Check once. Return why it failed and all of its output, or two empty strings."""
+        variables = {} if request_id is None else {"CHAOS_ID": str(request_id)}
         try:
             async with asyncio.timeout(self._timeout_s):
-                await run_command(self._check, {}, quiet=True, capture=True, with_stderr=True)
+                await run_command(
+                    self._check, variables, quiet=True, capture=True, with_stderr=True
+                )
         except TimeoutError:
-            return "timeout"
+            return "timeout", ""
         except CommandError as error:
-            diagnosis = _first_line(error.output)
-            return f"{error}: {diagnosis}" if diagnosis else str(error)
-        return ""
+            return str(error), error.output.decode("utf-8-sig", "replace")
+        return "", ""
+
+    async def violation(self, request_id: int | None = None) -> str:
+        """Check once. Return "" if the invariant holds, or else a reason such as "exit code 1: 2 charges for order 7"."""
+        failure, output = await self.report(request_id)
+        diagnosis = _first_line(output)
+        return f"{failure}: {diagnosis}" if diagnosis else failure
 
     async def lasting_violation(self, patience_s: float | None = None) -> str:
         """Repeat the check until it holds, or return the last violation. The first attempt always completes."""
@@ -45,8 +60,8 @@ class Invariant:
         return violation
 
 
-def _first_line(output: bytes) -> str:
-    line = output.decode("utf-8-sig", "replace").lstrip().partition("\n")[0].rstrip()
+def _first_line(output: str) -> str:
+    line = output.lstrip().partition("\n")[0].rstrip()
     if len(line) > _MAX_DIAGNOSIS:
         line = f"{line[:_MAX_DIAGNOSIS]}..."
     return one_line(line)

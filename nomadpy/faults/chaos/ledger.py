@@ -71,14 +71,26 @@ class CommandLedger:
     async def write(self, *, quiet: bool = True) -> tuple[int, str]:
         """Store a new ID. Returns it, and why it was not acknowledged or ""."""
         write_id = next(self._ids)
+        return write_id, await self.store(write_id, quiet=quiet)
+
+    async def store(self, write_id: int, *, quiet: bool = True) -> str:
+        """Store an ID. Returns why it was not acknowledged, or ""."""
         try:
             async with asyncio.timeout(self._timeout_s):
                 await run_command(
                     self._write, {"CHAOS_ID": str(write_id)}, quiet=quiet, capture=False
                 )
         except (CommandError, TimeoutError) as cause:
-            return write_id, str(cause) or "timeout"
-        return write_id, ""
+            return str(cause) or "timeout"
+        return ""
+
+    async def stored(self) -> list[int]:
+        """Read the IDs once. Raises CommandError."""
+        try:
+            async with asyncio.timeout(max(self._timeout_s, self._verify_timeout_s)):
+                return await self._read(quiet=True)
+        except TimeoutError as cause:
+            raise CommandError("timeout") from cause
 
     async def check(self, calls: Sequence[Call]) -> Result:
         """Read everything back, until no write is missing or the timeout expires, because a queue may still hold some.

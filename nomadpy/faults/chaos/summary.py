@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any
-from xml.etree import ElementTree
 
 import msgspec
 
@@ -15,10 +13,10 @@ from nomadpy.faults.chaos.findings import FaultResult, assess
 from nomadpy.faults.chaos.invariant import INVARIANT
 from nomadpy.faults.chaos.outcome import FINISHED, Outcome
 from nomadpy.faults.chaos.verdict import Row
+from nomadpy.faults.reports.junit import Case, junit_document
 
 UNWELL, NOT_INJECTED, NO_VERDICT = 1, 2, 3
 _JUNIT_TAGS = {"failed": "failure", "error": "error", "passed": "", "warning": ""}
-_NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 
 
 def judged(outcome: Outcome, found: Sequence[Row] = ()) -> tuple[int, str]:  # noqa: ARG001
@@ -130,31 +128,14 @@ def as_json(outcome: Outcome, rows: Sequence[Row]) -> dict[str, Any]:
 
 def junit(outcome: Outcome) -> str:
     """Return a test case for each fault and check, and one for the verdict, so that the file agrees with the exit code."""
-    root = ElementTree.Element("testsuites")
-    suite = ElementTree.SubElement(root, "testsuite", name=outcome.criteria.title)
-    seen = Counter[str]()
-
-    def add(name: str, tag: str, lines: Sequence[str], seconds: float = 0.0) -> None:
-        seen[name] += 1
-        name += f" ({seen[name]})" if seen[name] > 1 else ""
-        case = ElementTree.SubElement(
-            suite, "testcase", classname=outcome.criteria.title, name=name, time=f"{seconds:.2f}"
-        )
-        attributes = {"message": lines[0]} if tag else {}
-        ElementTree.SubElement(case, tag or "system-out", attributes).text = "\n".join(lines)
-
+    cases = []
     for result in assess(outcome):
         lines = [*(result.findings or [result.effect or result.result]), *result.logs]
         seconds = result.end_s - result.begin_s + (result.recovery_s or 0)
-        add(result.fault, _JUNIT_TAGS.get(result.result, "skipped"), lines, seconds)
+        cases.append(Case(result.fault, _JUNIT_TAGS.get(result.result, "skipped"), lines, seconds))
     for check in outcome.checks:
         tag = {True: "", False: "failure", None: "error"}[check.valid]
-        add(check.checker, tag, [check.summary, *check.offending])
+        cases.append(Case(check.checker, tag, [check.summary, *check.offending]))
     status, verdict = judged(outcome)
-    add("verdict", {0: "", UNWELL: "failure"}.get(status, "error"), [verdict])
-    counted = {"tests": "testcase", "failures": "failure", "errors": "error", "skipped": "skipped"}
-    for attribute, tag in counted.items():
-        suite.set(attribute, str(len(list(suite.iter(tag)))))
-    ElementTree.indent(root)
-    document = _NOT_XML.sub("\ufffd", ElementTree.tostring(root, encoding="unicode"))
-    return f'<?xml version="1.0" encoding="UTF-8"?>\n{document}\n'
+    cases.append(Case("verdict", {0: "", UNWELL: "failure"}.get(status, "error"), [verdict]))
+    return junit_document(outcome.criteria.title, cases)

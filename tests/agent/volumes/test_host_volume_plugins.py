@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.agent.state.local_state import VolumeRecord
-from nomadpy.agent.volumes import host_volume_plugins
+from nomadpy.agent.volumes import host_volume_plugins, preview_disks
 from nomadpy.agent.volumes.host_volume_plugins import (
     ExternalPlugin,
     MkdirParameters,
@@ -274,14 +274,16 @@ async def test_plugins_are_the_executables_that_answer_with_a_version(
     discovered = await find_plugins(tmp_path / "volumes", directory, "default")
     assert {name: plugin.version for name, plugin in discovered.items()} == {
         "mkdir": "0.0.1",
-        "preview-disk": "0.0.1",
+        **({"preview-disk": "0.0.1"} if preview_disks.is_supported() else {}),
         "good": "0.1.2",
     }
     assert isinstance(discovered["mkdir"], MkdirPlugin)
 
 
-async def test_mkdir_is_available_without_a_plugin_directory(tmp_path: Path) -> None:
-    assert list(await find_plugins(tmp_path, tmp_path / "none", "default")) == [
-        "mkdir",
-        "preview-disk",
-    ]
+@pytest.mark.parametrize("has_loop_devices", [True, False])
+async def test_the_built_in_plugins_that_work_on_the_host_need_no_plugin_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_loop_devices: bool
+) -> None:
+    monkeypatch.setattr(preview_disks, "is_supported", lambda: has_loop_devices)
+    expected = ["mkdir", "preview-disk"] if has_loop_devices else ["mkdir"]
+    assert list(await find_plugins(tmp_path, tmp_path / "none", "default")) == expected

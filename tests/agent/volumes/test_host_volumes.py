@@ -114,10 +114,12 @@ async def test_a_created_volume_is_offered_and_reported_immediately(tmp_path: Pa
         assert (reply.volume_name, reply.volume_id, reply.host_path) == ("data", VOLUME_ID, path)
         assert volumes.offered() == {"data": HostVolumeInfo(name="data", path=path, id=VOLUME_ID)}
         assert node.changes > before
-        assert volumes.attributes() == {
+        attributes = dict(volumes.attributes())
+        # Only hosts with loop devices have this one.
+        attributes.pop("plugins.host_volume.preview-disk.version", None)
+        assert attributes == {
             "plugins.host_volume.mkdir.version": "0.0.1",
             "plugins.host_volume.plug.version": "1.0",
-            "plugins.host_volume.preview-disk.version": "0.0.1",
         }
 
 

@@ -1,0 +1,116 @@
+"""Work out which of the observed exchanges belong to a request. Pure."""
+
+from __future__ import annotations
+
+import base64
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from nomadpy.faults.relay.messages import Exchange, IdPlace
+
+
+class Call(NamedTuple):
+    """One kind of call. `callee` is a service, or the HOST:PORT of an outside dependency."""
+
+    caller: str
+    callee: str
+    label: str
+
+    def __str__(self) -> str:
+        return f"{self.caller}/{self.callee} {self.label}"
+
+
+class Sighting(NamedTuple):
+    """An exchange that a relay reported. is_late: whether it began after the request had its response."""
+
+    call: Call
+    alloc_id: str
+    exchange: Exchange
+    is_late: bool = False
+
+
+@dataclass(frozen=True)
+class Step:
+    """A call at a certain point of a request.
+
+    ordinal: its position among the request's calls of that kind. id_place, occurrence: how a relay finds it, as in `Rule`.
+    """
+
+    call: Call
+    id_place: IdPlace
+    occurrence: int
+    ordinal: int = field(compare=False)
+    sighting: Sighting = field(compare=False)
+
+    def __str__(self) -> str:
+        return str(self.call) if self.ordinal == 1 else f"{self.call} #{self.ordinal}"
+
+    @property
+    def time_ns(self) -> int:
+        """When it became part of the request."""
+        exchange = self.sighting.exchange
+        return exchange.id_reply_ns if self.id_place == "reply" else exchange.started_ns
+
+    @property
+    def is_late(self) -> bool:
+        """Whether this is background work."""
+        return self.sighting.is_late or self.id_place == "reply"
+
+
+def markers_of(request_id: int) -> list[bytes]:
+    """Return the forms in which an ID travels: as text, as a binary integer, and inside Base64 at each alignment."""
+    text = str(request_id).encode()
+    encoded = []
+    for skipped in range(3):
+        aligned = text[skipped:]
+        encoded.append(base64.b64encode(aligned[: len(aligned) // 3 * 3]))
+    return [text, request_id.to_bytes(8, "big"), request_id.to_bytes(8, "little"), *encoded]
+
+
+def steps_of(sightings: Iterable[Sighting], background: Collection[Call]) -> list[Step]:
+    """Return a request's calls in order. One that also happens without requests counts only if it carries the ID."""
+    steps = []
+    occurrences = Counter[tuple[Call, IdPlace]]()
+    ordinals = Counter[Call]()
+    for sighting in sorted(sightings, key=lambda sighting: sighting.exchange.started_ns):
+        call, exchange = sighting.call, sighting.exchange
+        occurrences[call, ""] += not exchange.is_pushed
+        occurrences[call, "request"] += exchange.request_has_id
+        occurrences[call, "reply"] += bool(exchange.id_reply_ns)
+        place: IdPlace
+        if exchange.request_has_id:
+            place = "request"
+        elif call not in background and not exchange.is_pushed:
+            place = ""
+        elif exchange.id_reply_ns:
+            place = "reply"
+        else:
+            continue
+        ordinals[call] += 1
+        steps.append(Step(call, place, occurrences[call, place], ordinals[call], sighting))
+    return sorted(steps, key=lambda step: step.time_ns)
+
+
+def waiting_calls(sightings: Iterable[Sighting]) -> set[Call]:
+    """Return the calls that wait for work, such as a blocking read of a queue. An idle period can miss them."""
+    return {
+        sighting.call
+        for sighting in sightings
+        if sighting.exchange.is_pushed
+        or not (sighting.exchange.is_answered or sighting.exchange.request_has_id)
+    }
+
+
+def repeatable(recordings: Sequence[Sequence[Step]]) -> tuple[list[Step], list[Step]]:
+    """Return the steps that every recording has, and those that seem to be the request's but vary."""
+    counts = Counter(step for recording in recordings for step in recording)
+    stable = [step for step in recordings[-1] if counts[step] == len(recordings)]
+    # A call that appears once and has no ID is more likely a health check.
+    varying = [
+        step
+        for step, count in counts.items()
+        if count < len(recordings) and (count > 1 or step.id_place)
+    ]
+    return stable, varying

@@ -1,0 +1,421 @@
+"""Run an exploration: record each request, try each failure, repeat the suspicious ones, and keep the preview usable."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from nomadpy.api_client.errors import CliError
+from nomadpy.faults.chaos.run import Settings
+from nomadpy.faults.relay.messages import NO_REPLY
+from nomadpy.models.faults import VOLUME_FULL
+from nomadpy.resilience.exploration.attempts import (
+    HANG,
+    STORM,
+    STUCK,
+    VIOLATED,
+    Attempt,
+    Recording,
+    Symptom,
+)
+from nomadpy.resilience.exploration.judge import Judge
+from nomadpy.resilience.exploration.preview import Preview
+from nomadpy.resilience.exploration.relays import Relays
+from nomadpy.resilience.exploration.requests import Request
+from nomadpy.resilience.exploration.results import Exploration
+from nomadpy.resilience.exploration.runner import Runner
+from nomadpy.resilience.exploration.trials import (
+    KILL,
+    KILL_BEFORE,
+    Omission,
+    Trial,
+    plan_trials,
+)
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.printable import counted
+
+MAX_TRIALS = 5000
+MAX_ATTEMPTS = 3
+"""A trial is repeated until it has shown a symptom twice, up to this many attempts in all."""
+_START_S = 120.0
+_KNOWN_STUCK_S = 2.0
+_WARM_UP = 3
+_POLL_S = 0.25
+_CLOCK = SystemClock()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scope:
+    """What to explore, and how long to wait.
+
+    replays: the failures and subjects to try instead of all. settle_s: the longest pause in a request's background work.
+    patience_s: how long background work gets to repair the data. time_limit_s: when to start no more trials, or 0.
+    """
+
+    requests: Sequence[Request]
+    settings: Settings
+    replays: Sequence[tuple[str, str]] = ()
+    with_kills: bool = False
+    timeout_s: float
+    settle_s: float
+    patience_s: float
+    time_limit_s: float = 0.0
+
+
+class Explorer:
+    """`exploration` is usable at any time, also after an error or a cancellation.
+
+    activity: what it is doing now. report: receives the milestones.
+    """
+
+    def __init__(self, scope: Scope, preview: Preview) -> None:
+        self._scope = scope
+        self._preview = preview
+        self.report: Callable[[str], object] = lambda _: None
+        self._relays = Relays(preview)
+        self._runner = Runner(preview, self._relays, scope.timeout_s)
+        self._judge = self._new_judge()
+        self._listeners: dict[str, int] = {}
+        self._known: set[tuple[str, str]] = set()
+        self._is_invariant_informative: bool | None = None
+        self._last_write_s = 0.0
+        self.activity = "Starting the relays"
+        self.exploration = Exploration(is_replay=bool(scope.replays))
+
+    async def run(self) -> None:
+        """Explore. Raises CliError if there can be no verdict."""
+        try:
+            await self._attach()
+            await self._record()
+            await self._try_all()
+            if not self._scope.replays:
+                await self._repeat_suspects()
+            await self._conclude()
+            self.exploration.is_complete = True
+        finally:
+            self._preview.halt.set()
+            self._relays.close()
+
+    def _new_judge(self) -> Judge:
+        return Judge(self._scope.settings.ledger, self._scope.settings.invariant)
+
+    async def _attach(self) -> None:
+        """Restart the services whose connections had to be reset, so that no request meets a dead one."""
+        reset = await self._relays.attach()
+        await self._relays.begin()
+        self._listeners = dict(self._relays.listeners.values())
+        if reset:
+            await self._restart(sorted(reset))
+
+    async def _restart(self, services: Sequence[str]) -> None:
+        self.activity = f"Restarting {', '.join(services)}"
+        await asyncio.to_thread(self._preview.restart, services)
+        if problem := await self._await_start(_START_S):
+            raise CliError(f"The preview did not work after a restart: {problem}")
+
+    async def _await_start(self, timeout_s: float) -> str:
+        """Wait until every service runs and listens on its usual ports. Return the problem that remains, or ""."""
+        deadline_s = _CLOCK.monotonic() + timeout_s
+        if problem := await asyncio.to_thread(self._preview.await_health, timeout_s):
+            return problem
+        await self._relays.attach()
+        while _CLOCK.monotonic() < deadline_s:
+            await self._relays.begin()
+            current = self._relays.listeners.values()
+            if all(count >= self._listeners.get(service, 0) for service, count in current):
+                break
+            await asyncio.sleep(_POLL_S)
+        return ""
+
+    async def _record(self) -> None:
+        scope, baseline = self._scope, Attempt(None)
+        self.activity = "Checking the requests without faults"
+        for request in scope.requests:
+            await self._warm_up(request, baseline)
+        await self._judge.observe(baseline)
+        started_s = _CLOCK.monotonic()
+        await self._require_clean_data()
+        # A slow worker shows in the time that its writes take to appear.
+        quiet_s = max(scope.settle_s, 2 * (_CLOCK.monotonic() - started_s))
+        self.activity = "Watching the idle application"
+        await asyncio.sleep(scope.settle_s)
+        await self._runner.watch_idle(2 * quiet_s)
+        for request in scope.requests:
+            self.activity = f"Recording {request.name}"
+            baseline = Attempt(None)
+            recording = await self._runner.record(request, baseline, quiet_s)
+            await self._judge.observe(baseline)
+            self.exploration.add_recording(recording)
+            self.report(f"{request.name} makes {counted(len(recording.steps), 'call')}.")
+        await self._require_clean_data()
+        self.exploration.background = sorted(self._runner.background)
+
+    async def _warm_up(self, request: Request, baseline: Attempt) -> None:
+        """A service without a health check may still be starting, but a rejected request will not get better."""
+        deadline_s = _CLOCK.monotonic() + self._scope.settings.recovery_timeout_s
+        successes = 0
+        while successes < _WARM_UP:
+            failure = await self._runner.send(request, baseline)
+            successes = 0 if failure else successes + 1
+            if failure and (failure.startswith("status 4") or _CLOCK.monotonic() > deadline_s):
+                raise CliError(
+                    f"{request.name} failed before any fault was injected ({failure}). It must succeed every time. "
+                    "If it needs a login, add -header or -cookie, and for an outside dependency -allow-outside."
+                )
+            if failure:
+                await asyncio.sleep(_POLL_S)
+
+    async def _require_clean_data(self) -> None:
+        if await self._judge.await_repair(self._scope.patience_s):
+            return
+        if self._judge.error:
+            raise CliError(f"-verify failed before any fault was injected ({self._judge.error}).")
+        problems = ", and ".join(dict.fromkeys(s.text for s in self._judge.all_symptoms()))
+        raise CliError(
+            f"Before any fault was injected, {problems}. -write must store $CHAOS_ID, -verify must print "
+            "one stored ID per line, and -invariant must succeed."
+        )
+
+    async def _plan(self) -> list[Trial]:
+        scope, trials = self._scope, list[Trial]()
+        obstacles = await asyncio.to_thread(self._preview.volume_obstacles)
+        for name, recording in self.exploration.recordings.items():
+            if scope.replays:
+                trials += _replays(scope.replays, recording, obstacles)
+                continue
+            planned, omissions = plan_trials(name, recording.steps, with_kills=scope.with_kills)
+            trials += planned
+            self.exploration.omissions += omissions
+        if scope.replays:
+            self._require_replays(trials)
+            return trials
+        # These come last, because a database may take long to recover from one.
+        for name, recording in self.exploration.recordings.items():
+            trials += self._volume_trials(name, recording, obstacles)
+        if len(trials) > MAX_TRIALS:
+            raise CliError(
+                f"The requests have {len(trials)} failures to try, but the limit is {MAX_TRIALS}. Explore fewer at a time."
+            )
+        return trials
+
+    def _volume_trials(
+        self, name: str, recording: Recording, obstacles: dict[str, str]
+    ) -> list[Trial]:
+        involved = {recording.request.entry}
+        involved.update(service for step in recording.steps for service in step.call[:2])
+        trials = []
+        for service in sorted(involved & obstacles.keys()):
+            if reason := obstacles[service]:
+                self.exploration.omissions.append(Omission(name, service, (VOLUME_FULL,), reason))
+            else:
+                trials.append(Trial(name, VOLUME_FULL, service=service))
+        return trials
+
+    def _require_replays(self, trials: Sequence[Trial]) -> None:
+        planned = {trial.spec for trial in trials}
+        for failure, subject in self._scope.replays:
+            if f"{failure}={subject}" not in planned:
+                steps = (step for r in self.exploration.recordings.values() for step in r.steps)
+                calls = "; ".join(dict.fromkeys(map(str, steps))) or "none"
+                raise CliError(
+                    f'Cannot replay "{failure}={subject}", because no request makes that call or uses that volume. '
+                    f"The calls are: {calls}"
+                )
+
+    async def _try_all(self) -> None:
+        trials = self.exploration.trials = await self._plan()
+        limit_s = self._scope.time_limit_s
+        deadline_s = _CLOCK.monotonic() + limit_s
+        for number, trial in enumerate(trials, 1):
+            if limit_s and _CLOCK.monotonic() > deadline_s:
+                break
+            if reason := self._reason_to_skip(trial):
+                self.exploration.skip(trial, reason)
+                continue
+            self.activity = f"Failure {number} of {len(trials)}: {trial.spec}"
+            for _ in range(MAX_ATTEMPTS):
+                if (await self._try(trial, is_patient=bool(self._scope.replays))).is_injected:
+                    break
+
+    def _reason_to_skip(self, trial: Trial) -> str:
+        if trial.step is None or self._scope.replays:
+            return ""
+        call = trial.step.call
+        if trial.failure == NO_REPLY and (HANG, f"{call.caller}/{call.callee}") in self._known:
+            return f"{call.caller} already hung on another call to {call.callee}"
+        return ""
+
+    async def _try(self, trial: Trial, *, is_patient: bool = False) -> Attempt:
+        attempt = await self._attempt(trial, is_patient=is_patient)
+        if self._judge.is_masked:
+            await self._unmask(attempt)
+        for symptom in attempt.symptoms:
+            if symptom.kind == STUCK and not self._scope.replays:
+                await self._confirm_stuck(trial, symptom)
+        return attempt
+
+    async def _attempt(self, trial: Trial, *, is_patient: bool, is_repeat: bool = False) -> Attempt:
+        """Try a failure, bring the application back, and check its data."""
+        recording = self.exploration.recordings[trial.request]
+        is_patient = is_patient or self._judge.needs_quiet
+        was_masked, losses = self._judge.is_masked, self._relays.losses
+        attempt = await self._runner.run(recording, trial, is_patient=is_patient)
+        if self._relays.losses > losses and trial.failure not in (KILL, KILL_BEFORE, VOLUME_FULL):
+            # A relay that ends takes its connections with it, which is a second fault.
+            attempt.is_injected = False
+        await self._recover(recording, attempt, is_patient=is_patient)
+        await self._judge.observe(attempt)
+        self._last_write_s = _CLOCK.monotonic()
+        self._drop_known_symptoms(attempt, is_repeat=is_repeat)
+        self.exploration.attempts.append(attempt)
+        self.exploration.masked_attempts += was_masked
+        return attempt
+
+    async def _recover(self, recording: Recording, attempt: Attempt, *, is_patient: bool) -> None:
+        trial, timeout_s = attempt.trial, self._scope.settings.recovery_timeout_s
+        assert trial is not None
+        if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
+            await asyncio.sleep(_POLL_S)
+            await self._await_start(timeout_s)
+        with_workers = is_patient or trial.is_repeated or bool(trial.step and trial.step.is_late)
+        find_stuck = self._runner.find_stuck
+        stuck = await find_stuck(recording, attempt, _KNOWN_STUCK_S, with_workers=with_workers)
+        if stuck is not None and (STUCK, stuck) not in self._known:
+            self.activity = f"Waiting for {stuck or 'the application'} to recover from {trial.spec}"
+            stuck = await find_stuck(recording, attempt, timeout_s, with_workers=with_workers)
+        if stuck is None:
+            return
+        text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
+        if trial.is_repeated and trial.step:
+            text += ", as if it had leaked its connections"
+        attempt.symptoms.append(Symptom(STUCK, text, stuck))
+        await self._repair(recording, attempt, stuck)
+
+    async def _repair(self, recording: Recording, attempt: Attempt, stuck: str) -> None:
+        callers = sorted({step.call.caller for step in recording.steps})
+        for services in ([stuck] if stuck else [], callers):
+            if services:
+                with contextlib.suppress(CliError):
+                    await self._restart(services)
+                    if await self._works(recording, attempt):
+                        return
+        await self._judge.observe(attempt)
+        await self._redeploy()
+        if not await self._works(recording, Attempt(None)):
+            raise CliError(f"{recording.request.name} fails even on a new preview.")
+
+    async def _works(self, recording: Recording, attempt: Attempt) -> bool:
+        patience_s = self._scope.timeout_s
+        stuck = await self._runner.find_stuck(recording, attempt, patience_s, with_workers=True)
+        return stuck is None
+
+    def _drop_known_symptoms(self, attempt: Attempt, *, is_repeat: bool) -> None:
+        """Report a hang, a storm or a leak once for each link or service, however many of its calls show it."""
+        kept = []
+        for symptom in attempt.symptoms:
+            key = symptom.kind, symptom.subject
+            is_per_subject = symptom.kind in (HANG, STORM, STUCK)
+            if is_repeat or self._scope.replays or not (is_per_subject and key in self._known):
+                kept.append(symptom)
+            if is_per_subject:
+                self._known.add(key)
+        attempt.symptoms = kept
+
+    async def _confirm_stuck(self, trial: Trial, symptom: Symptom) -> None:
+        """Repeat the failure now, while the service is fresh. A leak may have built up over earlier trials."""
+        candidates = [trial]
+        if repeated := trial.as_repeated():
+            candidates += [repeated, repeated]
+        for candidate in candidates:
+            self.activity = f"Repeating {candidate.spec}"
+            attempt = await self._attempt(candidate, is_patient=False, is_repeat=True)
+            is_stuck = any(other.kind == STUCK for other in attempt.symptoms)
+            if is_stuck and self.exploration.sightings_of(candidate, STUCK) > 1:
+                return
+            if not is_stuck and candidate != trial:
+                break
+        self._known.discard((STUCK, symptom.subject))
+
+    async def _unmask(self, attempt: Attempt) -> None:
+        """Make sure that the invariant, which fails now, can still reveal the next violation."""
+        if self._is_invariant_informative or attempt.trial is None or self._scope.replays:
+            return
+        if await self._judge.await_repair(self._scope.settle_s, only_invariant=True):
+            return
+        if self._is_invariant_informative is None:
+            self._is_invariant_informative = await self._changes_with_damage(attempt.trial)
+        if self._is_invariant_informative:
+            return
+        self.activity = "Waiting for the invariant to hold again"
+        if not await self._judge.await_repair(self._scope.patience_s, only_invariant=True):
+            await self._redeploy()
+
+    async def _changes_with_damage(self, trial: Trial) -> bool:
+        """Return whether the invariant's output changes when the failure is repeated, in a way that it does not otherwise."""
+        recording, changes = self.exploration.recordings[trial.request], []
+        for _ in range(2):
+            control = Attempt(None)
+            await self._works(recording, control)
+            await asyncio.sleep(self._scope.settle_s)
+            changes.append(await self._judge.observe(control))
+        self._judge.ignore(changes[0] & changes[1])
+        repeat = await self._attempt(trial, is_patient=True, is_repeat=True)
+        await self._judge.await_repair(self._scope.settle_s, only_invariant=True)
+        return any(symptom.kind == VIOLATED for symptom in self._judge.symptoms(repeat))
+
+    async def _redeploy(self) -> None:
+        await self._conclude()
+        self.report("Deploying the preview again, with empty volumes.")
+        self.activity = "Deploying the preview again"
+        self._relays.close()
+        await asyncio.to_thread(self._preview.redeploy)
+        self._judge = self._new_judge()
+        await self._attach()
+        baseline = Attempt(None)
+        for request in self._scope.requests:
+            await self._warm_up(request, baseline)
+        await self._judge.observe(baseline)
+        await self._require_clean_data()
+
+    async def _repeat_suspects(self) -> None:
+        for round_number in range(1, MAX_ATTEMPTS + 1):
+            await asyncio.sleep(self._scope.settle_s)
+            await self._judge.review()
+            suspects = self.exploration.unconfirmed_trials(self._judge.symptoms, MAX_ATTEMPTS)
+            if round_number > 1 and self._judge.has_global_invariant:
+                # Damage that appears late is first blamed on a later attempt.
+                suspects += self.exploration.predecessors(suspects)
+            if not suspects:
+                return
+            for number, trial in enumerate(suspects, 1):
+                self.activity = f"Repeating {number} of {len(suspects)}: {trial.spec}"
+                attempt = await self._attempt(trial, is_patient=True, is_repeat=True)
+                if self._judge.is_masked:
+                    await self._unmask(attempt)
+
+    async def _conclude(self) -> None:
+        self.activity = "Waiting for background work to repair the data"
+        await asyncio.sleep(self._scope.settle_s)
+        await self._judge.review()
+        elapsed_s = _CLOCK.monotonic() - self._last_write_s
+        await self._judge.await_repair(self._scope.patience_s - elapsed_s)
+        if self._judge.error:
+            raise CliError(f"-verify keeps failing ({self._judge.error}), so there is no verdict.")
+        self.exploration.damage += self._judge.conclude()
+
+
+def _replays(
+    replays: Sequence[tuple[str, str]], recording: Recording, obstacles: dict[str, str]
+) -> list[Trial]:
+    name, trials = recording.request.name, []
+    steps = {str(step): step for step in (*recording.varying, *recording.steps)}
+    for failure, subject in replays:
+        if failure == VOLUME_FULL and obstacles.get(subject):
+            raise CliError(f"Cannot fill the volumes of {subject}: {obstacles[subject]}")
+        if failure == VOLUME_FULL and subject in obstacles:
+            trials.append(Trial(name, failure, service=subject))
+        elif subject in steps:
+            trials.append(Trial(name, failure, steps[subject]))
+    return trials

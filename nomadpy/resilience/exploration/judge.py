@@ -1,0 +1,153 @@
+"""Check the stored writes and the invariant, and blame each problem on an attempt.
+
+No check waits for background work. A problem counts only if it is still there at the end, so all attempts share one wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from nomadpy.faults.chaos.invariant import Invariant
+from nomadpy.faults.chaos.ledger import CommandError, CommandLedger
+from nomadpy.resilience.exploration.attempts import DUPLICATED, LOST, VIOLATED, Attempt, Symptom
+from nomadpy.resilience.exploration.violations import Violations
+from nomadpy.runtime.printable import one_line
+
+_POLL_S = 0.5
+_CONCURRENCY = 4
+_CHECKED_IDS = 3
+"""An invariant with $CHAOS_ID runs for this many of an attempt's first requests, and for its last."""
+
+
+class Judge:
+    """Judges the attempts on one deployment. `error` is why the writes could not be read the last time, or ""."""
+
+    def __init__(self, ledger: CommandLedger | None, invariant: Invariant | None) -> None:
+        self._ledger = ledger
+        self._invariant = invariant
+        self._attempts: list[Attempt] = []
+        self._by_id: dict[int, Attempt] = {}
+        self._stored = Counter[int]()
+        self._ever_stored: set[int] = set()
+        self._removed_by: dict[int, Attempt] = {}
+        self._diagnoses: dict[Attempt, str] = {}
+        self._violations = Violations[Attempt]()
+        self._failure = ""
+        self.error = ""
+
+    @property
+    def has_global_invariant(self) -> bool:
+        """Whether the invariant covers all data at once, so that only timing and its output attribute a violation."""
+        return self._invariant is not None and not self._invariant.takes_id
+
+    @property
+    def needs_quiet(self) -> bool:
+        """Whether an attempt's background work must end before the next attempt, for its damage to be attributed."""
+        return self.has_global_invariant and not self._violations.names_ids
+
+    @property
+    def is_masked(self) -> bool:
+        """Whether such an invariant fails now, which can hide the next violation."""
+        return bool(self._failure)
+
+    async def observe(self, attempt: Attempt) -> set[str]:
+        """Check the data after an attempt. Return the shapes that grew in the invariant's output."""
+        if attempt not in self._attempts[-1:]:
+            self._attempts.append(attempt)
+        self._by_id.update(dict.fromkeys(attempt.ids, attempt))
+        return await self._check([attempt])
+
+    async def review(self) -> None:
+        """Check all attempts again, because damage can appear late."""
+        await self._check(self._attempts)
+
+    def ignore(self, shapes: Iterable[str]) -> None:
+        """Stop blaming attempts for changes to these parts of the invariant's output."""
+        self._violations.noise.update(shapes)
+
+    async def await_repair(self, patience_s: float, *, only_invariant: bool = False) -> bool:
+        """Return whether the problems went away in time."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + patience_s
+        while True:
+            suspects = [attempt for attempt in self._attempts if self.symptoms(attempt)]
+            if not (self.is_masked if only_invariant else suspects or self.error):
+                return True
+            if loop.time() >= deadline_s:
+                return False
+            await asyncio.sleep(_POLL_S)
+            await self._check(suspects)
+
+    def conclude(self) -> list[Symptom]:
+        """Move the remaining problems into the attempts, whose data will not be checked again, and return them."""
+        remaining = self.all_symptoms()
+        for attempt in self._attempts:
+            attempt.symptoms += self.symptoms(attempt)
+        self._attempts = []
+        return remaining
+
+    def all_symptoms(self) -> list[Symptom]:
+        """Return the problems of all attempts."""
+        return [symptom for attempt in self._attempts for symptom in self.symptoms(attempt)]
+
+    def symptoms(self, attempt: Attempt) -> list[Symptom]:
+        """Return an attempt's problems according to the latest check."""
+        if not attempt.ids or self._by_id.get(attempt.ids[0]) is not attempt or not self._attempts:
+            return []
+        symptoms = []
+        if self._ledger and not self.error:
+            if attempt.acknowledged - self._ever_stored:
+                symptoms.append(Symptom(LOST, "an acknowledged write was lost"))
+            elif attempt in self._removed_by.values():
+                symptoms.append(Symptom(LOST, "writes that had been stored were lost"))
+            if (copies := max(self._stored[write_id] for write_id in attempt.ids)) > 1:
+                times = "twice" if copies == 2 else f"{copies} times"
+                symptoms.append(Symptom(DUPLICATED, f"a write was stored {times}"))
+        if diagnosis := self._diagnoses.get(attempt) or self._violations.diagnosis(attempt):
+            symptoms.append(Symptom(VIOLATED, f"the invariant failed: {one_line(diagnosis)}"))
+        return symptoms
+
+    async def _check(self, attempts: Sequence[Attempt]) -> set[str]:
+        if not self._attempts:
+            return set()
+        await self._read_writes()
+        if self._invariant is None:
+            return set()
+        if self._invariant.takes_id:
+            slots = asyncio.Semaphore(_CONCURRENCY)
+            await asyncio.gather(*(self._check_ids(attempt, slots) for attempt in attempts))
+            return set()
+        self._failure, output = await self._invariant.report()
+        output = (output.strip() or self._failure) if self._failure else ""
+        return self._violations.update(output, self._attempts[-1], self._by_id)
+
+    async def _check_ids(self, attempt: Attempt, slots: asyncio.Semaphore) -> None:
+        assert self._invariant is not None
+        violation = ""
+        async with slots:
+            for request_id in dict.fromkeys([*attempt.ids[:_CHECKED_IDS], *attempt.ids[-1:]]):
+                if violation := await self._invariant.violation(request_id):
+                    break
+        self._diagnoses[attempt] = violation
+
+    async def _read_writes(self) -> None:
+        if self._ledger is None:
+            return
+        try:
+            self._stored = Counter(await self._ledger.stored())
+        except CommandError as error:
+            self.error = str(error)
+            return
+        self.error = ""
+        acknowledged = (
+            write_id
+            for write_id, attempt in self._by_id.items()
+            if write_id in attempt.acknowledged
+        )
+        self._ever_stored.update(filter(self._stored.__contains__, acknowledged))
+        self._removed_by = {
+            write_id: self._removed_by.get(write_id, self._attempts[-1])
+            for write_id in self._ever_stored - self._stored.keys()
+        }

@@ -1,0 +1,89 @@
+"""Attribute the output of a failing invariant to the attempts that caused it. Pure.
+
+Damage stays in the data, so an invariant that has failed once keeps failing. What tells later violations apart is its output:
+a line names a request's ID, a new fragment appears, or a count goes up.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Mapping
+from typing import Generic, TypeVar
+
+Owner = TypeVar("Owner", bound=Hashable)
+
+MAX_FRAGMENTS = 10_000
+_MAX_TEXT = 200
+_NUMBER = re.compile(r"[0-9]+")
+_VARIABLE_WORD = re.compile(r"[\w.-]*[0-9][\w.-]*")
+_SEPARATOR = re.compile(r"[,;\[\]{}]")
+
+
+def shape_of(text: str) -> str:
+    """Return a text without its numbers and IDs."""
+    return " ".join(_VARIABLE_WORD.sub("#", text[:_MAX_TEXT]).split())
+
+
+class Violations(Generic[Owner]):
+    """Follows one invariant's output."""
+
+    def __init__(self) -> None:
+        self._named: dict[Owner, str] = {}
+        self._owners: dict[str, list[Owner]] = {}
+        self._lines: dict[str, str] = {}
+        self.names_ids = False
+        """Whether the output has ever named a request."""
+        self.noise: set[str] = set()
+        """The shapes of fragments that change without a failure, such as a time or a total."""
+
+    def update(self, output: str, current: Owner, by_id: Mapping[int, Owner]) -> set[str]:
+        """Record the latest output, which is "" if the invariant holds. Return the shapes that grew or appeared.
+
+        current: the latest attempt, which is blamed for whatever names no ID.
+        """
+        self._named, lines = {}, dict[str, str]()
+        for line in output.splitlines()[:MAX_FRAGMENTS]:
+            if not self._attribute_by_id(line, by_id):
+                fragments = filter(None, map(str.strip, _SEPARATOR.split(line)))
+                lines.update(dict.fromkeys(fragments, line.strip()[:_MAX_TEXT]))
+        gone = {shape_of(text): text for text in self._owners if text not in lines}
+        owners, grown = {}, set[str]()
+        for text in list(lines)[:MAX_FRAGMENTS]:
+            shape = shape_of(text)
+            if text in self._owners:
+                owners[text] = self._owners[text]
+            elif (previous := gone.pop(shape, None)) is None:
+                owners[text] = [current]
+                grown.add(shape)
+            elif shape in self.noise:
+                owners[text] = self._owners[previous]
+            elif _total(text) < _total(previous):
+                owners[text] = self._owners[previous][:-1] or self._owners[previous]
+            else:
+                owners[text] = [*self._owners[previous], current]
+                grown.add(shape)
+        self._owners = owners
+        self._lines = lines
+        self.names_ids = self.names_ids or bool(self._named)
+        return grown
+
+    def diagnosis(self, owner: Owner) -> str:
+        """Return the line that the latest output has for an attempt, or "" if it is not to blame."""
+        if owner in self._named:
+            return self._named[owner]
+        for text, owners in reversed(self._owners.items()):
+            # A fragment that also changes with named IDs is their heading or total, whose timing adds nothing.
+            if owner in owners and self._named.keys().isdisjoint(owners):
+                return self._lines[text]
+        return ""
+
+    def _attribute_by_id(self, line: str, by_id: Mapping[int, Owner]) -> bool:
+        matches = [m for m in _NUMBER.finditer(line) if len(m[0]) < 20 and int(m[0]) in by_id]
+        for match in matches:
+            start = 0 if len(line) <= _MAX_TEXT else max(0, match.start() - _MAX_TEXT // 2)
+            self._named.setdefault(by_id[int(match[0])], line[start : start + _MAX_TEXT].strip())
+        return bool(matches)
+
+
+def _total(text: str) -> int:
+    return sum(int(digits[:20]) for digits in _NUMBER.findall(text))
