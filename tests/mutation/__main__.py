@@ -10,7 +10,7 @@ import pytest
 
 from tests.mutation import sandbox
 from tests.mutation.mutants import mutants_of
-from tests.mutation.targets import TARGETS, files_testing
+from tests.mutation.targets import files_testing, find_targets
 from tests.mutation.trials import Trials
 
 
@@ -24,19 +24,26 @@ def parse_options():
     )
     parser.add_argument("--sample", type=int, default=100, help="how many to try (default: 100)")
     parser.add_argument("--seed", type=int, default=1, help="chooses the sample (default: 1)")
+    parser.add_argument(
+        "--files", type=int, default=12, help="how many test files a module gets (default: 12)"
+    )
     parser.add_argument("--list", action="store_true", help="print the sample, and run nothing")
     options = parser.parse_args()
-    if options.sample < 1:
-        parser.error(f"--sample must be at least 1, not {options.sample}")
+    for name in ("sample", "files"):
+        if (count := getattr(options, name)) < 1:
+            parser.error(f"--{name} must be at least 1, not {count}")
     return options
 
 
 def matching_mutants(prefixes):
     modules = tuple(prefix.partition(":")[0] for prefix in prefixes)
-    mutants = [m for path in TARGETS if path.startswith(modules) for m in mutants_of(path)]
+    paths = [path for path in find_targets() if path.startswith(modules)]
+    mutants = [mutant for path in paths for mutant in mutants_of(path)]
     for prefix in prefixes:
         if not any(mutant.name.startswith(prefix) for mutant in mutants):
-            sys.exit(f"No mutant matches {prefix!r}. tests/mutation/targets.py lists the modules.")
+            sys.exit(
+                f"No mutant matches {prefix!r}. tests/mutation/targets.py selects the modules."
+            )
     return [mutant for mutant in mutants if mutant.name.startswith(tuple(prefixes))]
 
 
@@ -52,9 +59,10 @@ def main():
     if options.list:
         say("\n".join(mutant.name for mutant in sample))
         return 0
-    files = sorted({file for mutant in sample for file in files_testing(mutant.path)})
-    arguments = ["--speed=quick", "-m", "not real_time", "--tb=native", "-qq", *files]
-    return pytest.main(arguments, [Trials(sample, say)])
+    files_by_path = {mutant.path: files_testing(mutant.path)[: options.files] for mutant in sample}
+    files = sorted({file for files in files_by_path.values() for file in files})
+    arguments = ["--speed=quick", "--tb=native", "--assert=plain", "-qq"]
+    return pytest.main([*arguments, *files], [Trials(sample, files_by_path, say)])
 
 
 if __name__ == "__main__":

@@ -16,7 +16,8 @@ PYTHON = "/venv/bin/python"
 
 _COPIED = ("agent", "nomadpy", "tests", "jepsen-style", "config", "docs")
 _SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc/passwd", "/etc/group", "/etc/hosts")
-_SCRATCH_BYTES = 1 << 30
+_SCRATCH_BYTES = 3 << 30
+"""A node stores no image or run file unless 1 GiB stays free."""
 _MEMORY_BYTES = 4 << 30
 _PROCESSES = 512
 _TIMEOUT_S = 4 * 3600

@@ -1,9 +1,11 @@
-"""A pytest plugin that tries each mutant in a fork of one collected session, with only the tests that reach its line."""
+"""A pytest plugin that tries each mutant in a fork of one collected session, with only the tests that reach its statement."""
 
+import builtins
 import contextlib
 import functools
 import gc
 import importlib
+import itertools
 import json
 import os
 import signal
@@ -13,12 +15,13 @@ import time
 import traceback
 import types
 from collections import Counter, defaultdict
+from pathlib import Path
 
-import coverage
 import pytest
 from _pytest.runner import runtestprotocol
 
-from tests.mutation.targets import files_testing
+from tests.mutation.statements import PROBE, with_probes
+from tests.mutation.targets import module_name
 
 _SLOWDOWN, _MARGIN_S = 3, 2.0
 """A test hangs if it needs this many times its usual CPU time, plus the margin. A busy machine does not change that."""
@@ -28,89 +31,100 @@ _WAIT_S = 120
 class Trials:
     """Prints each survivor, and the totals."""
 
-    def __init__(self, mutants, say):
-        self._mutants, self._say = mutants, say
-        self._paths = sorted({mutant.path for mutant in mutants})
-        self._items, self._cpu_s, self._lines = {}, {}, {}
-        self._functions = {}
+    def __init__(self, mutants, files_by_path, say):
+        """files_by_path: each module's test files, in the order in which to try them."""
+        self._mutants, self._files_by_path, self._say = mutants, files_by_path, say
+        self._items, self._cpu_s = {}, {}
+        self._functions, self._probed = {}, {}
+
+    def pytest_collectreport(self, report):
+        if report.failed:
+            self._say(f"Ignoring {report.nodeid}, which could not be collected.")
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self, session):
-        if session.testsfailed:
-            pytest.exit("The tests could not be collected.", returncode=2)
         self._items = {item.nodeid: item for item in session.items}
         self._prepare()
         outcomes = Counter()
-        for mutant in self._mutants:
-            source = mutant.source()
-            outcome = self._try(mutant, source)
+        for number, mutant in enumerate(self._mutants, 1):
+            tree, line = mutant.apply()
+            outcome = self._try(mutant, _compile(tree, mutant.path))
             outcomes[outcome] += 1
-            if outcome in ("survived", "not reached"):
-                changed = source.splitlines()[mutant.line - 1].strip()
-                self._say(f"{outcome}: {mutant.name}\n    {changed}")
+            if outcome != "killed":
+                self._say(f"[{number}/{len(self._mutants)}] {outcome}: {mutant.name}\n    {line}")
         totals = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
         cpu_s = sum(os.times()[:4])
         self._say(f"{len(self._mutants)} mutants in {cpu_s:.0f} s of CPU time: {totals}")
         return True
 
     def _prepare(self):
-        baseline = _in_fork(self._measure)
-        if baseline is None or baseline["failure"]:
-            cause = baseline["failure"] if baseline else "A test hangs."
-            pytest.exit(f"The tests must pass without a mutation. {cause}", returncode=2)
-        self._cpu_s, self._lines = baseline["cpu_s"], baseline["lines"]
-        targets = [
-            path.removesuffix(".py").removeprefix("nomadpy/").replace("/", ".")
-            for path in self._paths
-        ]
+        for path in self._files_by_path:
+            # The tests of a module that needs an optional package cannot reach it either.
+            with contextlib.suppress(ImportError):
+                importlib.import_module(module_name(path))
+            statements = {mutant.statement for mutant in self._mutants if mutant.path == path}
+            tree = with_probes(Path(path).read_text(), path, statements)
+            self._probed[path] = _compile(tree, path)
+        self._functions = _functions_by_path(self._files_by_path)
+
+    def _try(self, mutant, code):
+        outcome = "not reached"
+        for file in self._files_by_path[mutant.path]:
+            tests = self._tests_by_statement(file)[mutant.path, *mutant.statement]
+            if not tests:
+                continue
+            tests.sort(key=self._cpu_s.get)
+            failed = _in_fork(functools.partial(self._mutate_and_test, mutant.path, code, tests))
+            if failed is None:
+                return "hung or crashed"
+            if failed and self._passes_alone(failed):
+                return "killed"
+            if failed:
+                self._say(f"Ignoring {failed}, which fails without a mutation when it runs alone.")
+            outcome = "survived"
+        return outcome
+
+    def _mutate_and_test(self, path, code, tests):
+        _replace_code(self._functions[path], code)
+        return self._first_failure(tests)
+
+    @functools.cache  # noqa: B019
+    def _tests_by_statement(self, file):
+        """Return the tests that reach each mutated statement. A file runs only once a mutant needs it."""
+        reaching = defaultdict(list)
+        baseline = _in_fork(functools.partial(self._measure, file))
+        if baseline is None:
+            self._say(f"Ignoring {file}, which hangs without a mutation.")
+            return reaching
+        if failed := baseline["failed"]:
+            self._say(f"Ignoring {len(failed)} tests that fail without a mutation: {failed[0]}")
+        for test, (cpu_s, statements) in baseline["passed"].items():
+            self._cpu_s[test] = cpu_s
+            for statement in statements:
+                reaching[tuple(statement)].append(test)
         # Otherwise, every fork would repeat the tests' lazy imports.
         for name in baseline["modules"]:
             with contextlib.suppress(ImportError):
                 importlib.import_module(name)
-        for name in targets:
-            importlib.import_module(f"nomadpy.{name}")
-        self._functions = _functions_by_path(self._paths)
+        return reaching
 
-    def _measure(self):
-        """Run every test, and return its CPU time and the tests that reach each line."""
-        paths = {path: os.path.realpath(path) for path in self._paths}
-        tracer = coverage.Coverage(data_file=None, config_file=False, include=list(paths.values()))
-        cpu_s, loaded = {}, set(sys.modules)
-        items = list(self._items.values())
-        tracer.start()
-        for item, following in zip(items, [*items[1:], None], strict=True):
-            tracer.switch_context(item.nodeid)
+    def _measure(self, file):
+        """Run a file's tests, and return the CPU time of each and the mutated statements that it reaches."""
+        reached, loaded = set(), set(sys.modules)
+        setattr(builtins, PROBE, reached.add)
+        for path, code in self._probed.items():
+            _replace_code(self._functions[path], code)
+        passed, failed = {}, []
+        items = [item for test, item in self._items.items() if test.startswith(f"{file}::")]
+        for item, following in itertools.pairwise([*items, None]):
+            reached.clear()
             started_s = time.process_time()
-            if failure := _run(item, following, limit_s=_WAIT_S):
-                return {"failure": f"{item.nodeid} failed:\n{failure.longreprtext}"}
-            cpu_s[item.nodeid] = time.process_time() - started_s
-        tracer.stop()
-        data = tracer.get_data()
-        return {
-            "failure": "",
-            "cpu_s": cpu_s,
-            "lines": {path: data.contexts_by_lineno(real) for path, real in paths.items()},
-            "modules": [name for name in list(sys.modules) if name not in loaded],
-        }
-
-    def _try(self, mutant, source):
-        lines, files = self._lines[mutant.path], files_testing(mutant.path)
-        reaching = lines.get(str(mutant.line)) or lines.get(str(mutant.statement_line), ())
-        tests = [test for test in reaching if test.partition("::")[0] in files]
-        if not tests:
-            return "not reached"
-        tests.sort(key=self._cpu_s.get)
-
-        def mutate_and_test():
-            _replace_code(self._functions[mutant.path], source)
-            return self._first_failure(tests)
-
-        failed = _in_fork(mutate_and_test)
-        if failed is None:
-            return "timed out"
-        if failed and not self._passes_alone(failed):
-            pytest.exit(f"{failed} also fails without a mutation when it runs alone.", returncode=2)
-        return "killed" if failed else "survived"
+            if _run(item, following, limit_s=_WAIT_S):
+                failed.append(item.nodeid)
+            else:
+                passed[item.nodeid] = (time.process_time() - started_s, list(reached))
+        modules = [name for name in list(sys.modules) if name not in loaded]
+        return {"passed": passed, "failed": failed, "modules": modules}
 
     @functools.cache  # noqa: B019
     def _passes_alone(self, test):
@@ -118,7 +132,7 @@ class Trials:
 
     def _first_failure(self, tests):
         items = [self._items[test] for test in tests]
-        for item, following in zip(items, [*items[1:], None], strict=True):
+        for item, following in itertools.pairwise([*items, None]):
             if _run(item, following, limit_s=self._cpu_s[item.nodeid] * _SLOWDOWN + _MARGIN_S):
                 return item.nodeid
         return ""
@@ -133,7 +147,7 @@ def _run(item, following, *, limit_s):
 
 
 def _in_fork(function):
-    """Return the function's result, or None if it ran out of time."""
+    """Return the function's result, or None if it ran out of time or ended the process."""
     with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+") as result:
         if (pid := os.fork()) == 0:
             try:
@@ -150,7 +164,8 @@ def _in_fork(function):
         with contextlib.suppress(ProcessLookupError):
             os.killpg(pid, signal.SIGKILL)
         result.seek(0)
-        if code in (-signal.SIGPROF, -signal.SIGALRM):
+        # Mutated code may also end its own process, for example after what looks like a failed fsync.
+        if code < 0 or (code and not os.fstat(result.fileno()).st_size):
             return None
         if code:
             pytest.exit(f"A trial crashed with exit code {code}. {result.read()}", returncode=2)
@@ -173,10 +188,14 @@ def _functions_by_path(paths):
     return functions
 
 
-def _replace_code(functions, source):
-    """Give the loaded functions their code from `source`. Importing the whole program again would take seconds."""
+def _compile(tree, path):
+    return compile(tree, os.path.realpath(path), "exec", dont_inherit=True)
+
+
+def _replace_code(functions, module_code):
+    """Give the loaded functions their code from `module_code`. Importing the whole program again would take seconds."""
     replacements = {}
-    pending = [compile(source, functions[0].__code__.co_filename, "exec", dont_inherit=True)]
+    pending = [module_code]
     while pending:
         code = pending.pop()
         replacements[code.co_qualname, code.co_firstlineno] = code
