@@ -32,6 +32,7 @@ QUICK = (
     "agent/state/test_local_state.py",
     "api/test_api_requests.py",
     "api/test_api_responses.py",
+    "api/test_least_privilege.py",
     "raft/test_over_tls.py",
     "rpc/test_tls_network.py",
     "simulation/test_services.py",

@@ -54,7 +54,7 @@ LEVELS = ("node", "agent", "operator", "quota")
 GRANTED: dict[str, set[str]] = {
     "reader": {f"namespace:{capability}" for capability in (*READ_CAPABILITIES, "*")}
     | {f"{scope}:read" for scope in (*LEVELS, "node_pool", "variables")}
-    | {"operator:keyring-read", "plugin:list", "kv:list", "kv:read"},
+    | {"operator:keyring-read", "plugin:list", "kv:list", "kv:read", "variables:list"},
     "writer": {f"namespace:{capability}" for capability in (*WRITE_CAPABILITIES, "*")}
     | {
         f"{scope}:{level}"
@@ -64,6 +64,7 @@ GRANTED: dict[str, set[str]] = {
     | {
         "node_pool:delete",
         "variables:destroy",
+        "variables:list",
         "kv:list",
         "kv:read",
         "kv:write",
@@ -82,7 +83,7 @@ class Cluster(NamedTuple):
     """nodes: API addresses by role. tokens: secrets by caller. names: existing objects for the placeholders."""
 
     nodes: dict[str, str]
-    tokens: dict[str, str]
+    tokens: dict[str | frozenset[str], str]
     names: dict[str, str]
     session: aiohttp.ClientSession
 
@@ -261,7 +262,7 @@ class Cell(NamedTuple):
     row: Row
     method: str
     node: str
-    caller: str
+    caller: str | frozenset[str]
     exists: bool
 
     def expected(self) -> int:

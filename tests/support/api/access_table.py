@@ -53,6 +53,8 @@ _SUBMIT = "namespace:submit-job"
 _RECOMMEND = f"namespace:submit-recommendation|{_SUBMIT}"
 _CSI_LIST = "namespace:csi-list-volume|namespace:csi-read-volume|namespace:csi-mount-volume|namespace:list-jobs"
 _CSI_WRITE = "namespace:csi-write-volume&plugin:read"
+_SCALING = "namespace:list-scaling-policies|namespace:read-scaling-policy"
+_READ_SCALING = f"{_SCALING}|namespace:list-jobs&{_SCALING}|namespace:read-job"
 
 ROWS = [
     # -- jobs
@@ -325,7 +327,7 @@ ROWS = [
         for topic, needs in (
             ("Job", "namespace:read-job"),
             ("HostVolume", "namespace:host-volume-read"),
-            ("Variable", "variables:read"),
+            ("Variable", "variables:list"),
             ("Node", "node:read"),
             ("Operator", "operator:read"),
             ("ACLToken", "management"),
@@ -495,18 +497,8 @@ ROWS = [
     Row(
         "PUT POST", "/v1/search/fuzzy", "namespace:read-job", body={"Text": "we", "Context": "jobs"}
     ),
-    Row(
-        "GET",
-        "/v1/scaling/policies",
-        "namespace:list-scaling-policies|namespace:read-scaling-policy|namespace:list-jobs"
-        "&namespace:list-scaling-policies|namespace:read-scaling-policy|namespace:read-job",
-    ),
-    Row(
-        "GET",
-        "/v1/scaling/policy/none",
-        "namespace:read-scaling-policy|namespace:list-scaling-policies|namespace:read-job",
-        404,
-    ),
+    Row("GET", "/v1/scaling/policies", _READ_SCALING),
+    Row("GET", "/v1/scaling/policy/none", _READ_SCALING, 404),
     Row("GET", "/v1/status/leader", OPEN),
     Row("GET", "/v1/status/peers", OPEN),
     Row("GET", "/v1/status/servers", OPEN),
