@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nomadpy.models import gotime
+from nomadpy.models.allocations.allocation import alloc_index
 from nomadpy.models.cluster.alerts import FAULT
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs.job import Job
@@ -37,7 +38,7 @@ def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
     for job_id in row.baseline.bystanders:
         job = state.job(release.namespace, job_id)
         since_ns = max(now_ns - RECOVERY_NS, release.submit_time)
-        if job is None or not _has_stayed_up(state, job, since_ns):
+        if job is None or not _has_stayed_up(state, job, release.create_index, since_ns):
             return f'"{job_id}", which the release did not change, was down'
     for step in release.services:
         job = state.job(release.namespace, step.job_id)
@@ -80,12 +81,26 @@ def _host_trouble(row: StoredRelease, state: Snapshot, job: Job, now_ns: int) ->
             yield f'instances were moving away from node "{node.name}"'
 
 
-def _has_stayed_up(state: Snapshot, job: Job, since_ns: int) -> bool:
+def _has_stayed_up(state: Snapshot, job: Job, release_index: int, since_ns: int) -> bool:
+    """Whether a job's instances have run since `since_ns`, apart from those that scaling has added during the release."""
+    counts = _counts_at(state, job, release_index)
     running = [
-        alloc for alloc in current_allocations(state, job) if alloc.client_status == "running"
+        alloc
+        for alloc in current_allocations(state, job)
+        if alloc.client_status == "running"
+        if alloc.create_index < release_index
+        or alloc_index(alloc) < counts.get(alloc.task_group, 0)
     ]
     tasks = [task for alloc in running for task in (alloc.task_states or {}).values()]
-    wanted = sum(group.count for group in job.task_groups or ())
+    wanted = sum(min(group.count, counts.get(group.name, 0)) for group in job.task_groups or ())
     return len(running) >= max(wanted, 1) and not any(
         task.state == "pending" or gotime.to_ns(task.started_at) > since_ns for task in tasks
     )
+
+
+def _counts_at(state: Snapshot, job: Job, index: int) -> dict[str, int]:
+    """Return each group's count at a log index, or in the oldest version that is still kept."""
+    versions = sorted(state.job_versions(job.namespace, job.id), key=lambda kept: kept.version)
+    earlier = [version for version in versions if version.job_modify_index < index]
+    then = earlier[-1] if earlier else next(iter(versions), job)
+    return {group.name: group.count for group in then.task_groups or ()}
