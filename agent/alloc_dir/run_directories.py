@@ -24,6 +24,7 @@ OUTPUTS = f"{SHARED}/run-outputs"
 STARTED = f"{STATE_DIR}/run-started"
 INPUTS_WRITTEN = f"{STATE_DIR}/run-inputs-written"
 _DISCARDED = f"{STATE_DIR}/run-outputs-discarded"
+_NO_OUTPUTS = f"{STATE_DIR}/run-without-outputs"
 _MAX_DIRECTORIES = 10_000
 _MAX_ENTRIES = 100_000
 _UNREADABLE = "the agent has no permission to read it"
@@ -54,6 +55,17 @@ def is_marked(root: Path, marker: str) -> bool:
 def predates_boot(root: Path) -> bool:
     """Whether the host has restarted since the allocation's last task started. Raises OSError."""
     return (root / STARTED).exists() and not is_marked(root, STARTED)
+
+
+def note_no_outputs(root: Path) -> None:
+    """Record that the tasks have exited without outputs. Losing this in a power cut is safe, so it is not synced."""
+    with contextlib.suppress(OSError):
+        (root / _NO_OUTPUTS).touch()
+
+
+def had_no_outputs(root: Path) -> bool:
+    """Whether `note_no_outputs` was called. Raises OSError."""
+    return (root / _NO_OUTPUTS).exists()
 
 
 def remove(root: Path, directory: str) -> None:

@@ -189,9 +189,13 @@ def _select_outputs(root: Path, max_files: int) -> Selection:
     if run_directories.has_discarded_outputs(root):
         raise OSError("they were removed after an earlier attempt to store them had failed")
     selection = run_directories.select_outputs(root, max_files)
-    has_entries = selection.sizes or selection.omissions.loses_data
-    if has_entries and run_directories.predates_boot(root):
-        raise OSError("the host restarted before they were synced to disk")
+    is_empty = not selection.sizes and not selection.omissions.loses_data
+    if run_directories.predates_boot(root):
+        # A power cut can also lose every output, so an empty directory proves nothing.
+        if not (is_empty and run_directories.had_no_outputs(root)):
+            raise OSError("the host restarted before they were synced to disk")
+    elif is_empty:
+        run_directories.note_no_outputs(root)
     return selection
 
 

@@ -103,3 +103,21 @@ async def test_outputs_that_cannot_be_stored_are_removed_and_never_pass_for_none
         outcome = await collector.collect(allocation(task()), lambda: None)
         assert cause in outcome.error
         assert not outputs.exists()
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("was_seen_empty", [False, True])
+async def test_after_a_reboot_no_outputs_is_a_success_only_if_none_were_written(
+    tmp_path, outputs, was_seen_empty
+):
+    async def collect():
+        state = SimpleNamespace(put_hook=AsyncMock())
+        collector = ResultCollector(None, state, lambda _: str(tmp_path))
+        return await collector.collect(allocation(task()), lambda: None)
+
+    directories.mark(tmp_path, directories.STARTED)
+    if was_seen_empty:
+        assert not (await collect()).error
+    (tmp_path / directories.STARTED).write_text("an earlier boot")
+    error = "Failed to store the outputs: the host restarted before they were synced to disk"
+    assert (await collect()).error == ("" if was_seen_empty else error)
