@@ -88,6 +88,11 @@ def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
             }
             return totals.get("IngressErrors", 0) >= statuses.count(500) and totals
 
+        def failed_requests():
+            # The list leaves out the last quarter of a second, whose lines may not be logged yet.
+            rows = api.get("/v1/ingress/requests?status=5xx&limit=1000")["Requests"]
+            return len(rows) >= statuses.count(500) and rows
+
         cluster.run(site(200))
         until(lambda: deployment(0)["Status"] == "successful", seconds=60, what="version 0")
         assert until(measured_latency, seconds=60, what="a latency") >= 45
@@ -106,7 +111,7 @@ def test_a_failing_canary_is_rolled_back_and_its_requests_are_in_the_history():
         figures = api.get("/v1/ingress/traffic?job=site")
         assert figures["Total"]["Errors"] == statuses.count(500)
         assert figures["Total"]["P50MS"] >= 45
-        failed = api.get("/v1/ingress/requests?status=5xx&limit=1000")["Requests"]
+        failed = until(failed_requests, seconds=30, what="the list of failed requests")
         assert len(failed) == statuses.count(500)
         assert "Error Rate" in cluster.command(cluster.servers[0], "service", "usage", "web")
 
