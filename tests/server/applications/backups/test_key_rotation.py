@@ -111,6 +111,24 @@ async def test_a_cluster_with_a_retired_server_writes_nothing_until_the_marker_i
         )
 
 
+async def test_a_retired_cluster_cannot_retire_the_servers_of_its_successor(bucket):
+    async with storage() as store:
+        world = store.world
+        await bucket.connect(store)
+        await enable(world)
+        lost, successor = world.entropy.uuid(), world.entropy.uuid()
+        await world.call(
+            methods.RETIRE_SERVERS, LostServersWrite(lost=LostServers(server_ids=[lost]))
+        )
+        assert bucket.markers == {server_marker(lost)}
+        bucket.markers.add(server_marker(world.leader.server.core.settings.id))
+        with pytest.raises(ConflictError, match="read-only"):
+            await world.call(
+                methods.RETIRE_SERVERS, LostServersWrite(lost=LostServers(server_ids=[successor]))
+            )
+        assert server_marker(successor) not in bucket.markers
+
+
 async def test_a_follower_hands_out_no_credentials_before_the_leader_checks(bucket, monkeypatch):
     async with storage(servers=3) as store:
         world = store.world

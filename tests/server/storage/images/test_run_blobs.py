@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from nomadpy.agent.images import blobs
+from nomadpy.fsm.commands import RunBlobsDelete
 from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, RunSubmit, UploadRequest
 from nomadpy.models.jobs.run import RunRequest
@@ -143,6 +144,18 @@ async def test_files_stay_exactly_as_long_as_a_run_needs_them(tmp_path):
         await cluster.call(runs.DELETE, Write(id=run_id))
         await asyncio.sleep(COLLECTED_S)
         assert cluster.files() == {b"for a retry"}
+
+
+async def test_a_blob_that_is_uploaded_again_survives_a_deletion_that_was_decided_before(tmp_path):
+    async with cluster_of(tmp_path, nodes=1) as cluster:
+        world = cluster.world
+        await world.register(work("work"))
+        again, unused = [await upload(cluster, data) for data in (b"again", b"unused")]
+        keys = [("default", file.digest) for file in (again, unused)]
+        unused_index = world.state.rows(RUN_BLOBS).get(keys[1]).store_index
+        await upload(cluster, b"again")
+        await world.leader.server.core.propose(RunBlobsDelete(keys=keys, unused_index=unused_index))
+        assert [world.state.rows(RUN_BLOBS).get(key) is not None for key in keys] == [True, False]
 
 
 async def test_run_files_leave_room_for_images_and_stdout_leaves_room_for_outputs(

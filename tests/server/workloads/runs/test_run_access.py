@@ -1,6 +1,8 @@
 """Access to one job's runs reveals nothing else."""
 
+import contextlib
 import hashlib
+import json
 
 import pytest
 
@@ -8,9 +10,10 @@ from nomadpy.acl.compiled import compile_rights
 from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models.calls import JobDispatch, JobWrite
-from nomadpy.models.calls.runs import RunSubmit
+from nomadpy.models.calls.runs import DownloadRequest, RunSubmit
+from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.run_files import AllocResult, RunFile, TaskOutput
-from nomadpy.rpc.methods import jobs, runs
+from nomadpy.rpc.methods import jobs, run_files, runs
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
 from nomadpy.server.workloads.runs.access import START, has_access
 from tests.support.server.acl_world import Operator, managed
@@ -147,3 +150,24 @@ async def test_task_output_needs_more_than_read_job(rules, visible):
         assert [
             text for text in ("printed", "warned", "report.csv") if text in str(seen)
         ] == visible
+
+
+@pytest.mark.parametrize(
+    ("capability", "downloadable"),
+    [("read-job", []), ("read-logs", ["stdout"]), ("read-fs", ["stdout", "report.csv"])],
+)
+async def test_downloading_an_output_file_needs_more_than_read_logs(capability, downloadable):
+    empty = RunFile(name="report.csv", size=0, digest=f"sha256:{hashlib.sha256().hexdigest()}")
+    result = AllocResult(outputs=(empty,), tasks=(TaskOutput(task="task", stdout="printed"),))
+    async with managed() as admin:
+        caller = await caller_with(admin, f'capabilities = ["read-job", "{capability}"]')
+        run = await admin.write(runs.SUBMIT, RunSubmit(job_id="work"))
+        await finish(await admin.world.node(), run, token=admin.secret, result=result)
+        options = QueryOptions(token=caller.secret)
+        downloaded = []
+        for name in ("", "report.csv"):
+            request = DownloadRequest(run_id=run["ID"], name=name, options=options)
+            with contextlib.suppress(PermissionDeniedError):
+                async with admin.world.leader.server.open(run_files.DOWNLOAD, request) as stream:
+                    downloaded.append(json.loads(await stream.receive())["Name"])
+        assert downloaded == downloadable

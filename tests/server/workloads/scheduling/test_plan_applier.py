@@ -8,14 +8,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from nomadpy.fsm.commands import NodeEligibility, NodeStatus
+from nomadpy.fsm.commands import NodeEligibility, NodeStatus, PlanResults
 from nomadpy.models.calls import JobDeregister
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop, Plan, PlanOutcome
 from nomadpy.rpc.methods import jobs, nodes
 from nomadpy.runtime.entropy import SeededEntropy
-from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.errors import DefiniteError, IndefiniteError
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.workloads.scheduling.plan_applier import PlanApplier, check_plan, split_plan
 from tests.support.server.server_world import FakeNode, World, job, running
@@ -182,6 +182,48 @@ async def test_stop_frees_capacity_within_the_same_plan() -> None:
         (outcome,) = await submit(world, plan)
         assert outcome.complete
         assert len(node.wanted()) == 1
+
+
+async def test_capacity_that_another_plan_frees_is_used_only_after_that_plan_commits() -> None:
+    async with running(schedulers=0) as world:
+        node = await world.node()
+        waiting = await planned(world, job("new", cpu=1500))
+        await submit(world, await planned(world, job("old", cpu=1500)))
+        stopping = await planned(world, job("old", cpu=1500, count=0))
+        assert stopping.stops
+        first, second = await submit(world, stopping, waiting)
+        assert (first.complete, second.complete) == (True, True)
+        assert second.index > first.index
+        assert live(node) == ["new.group[0]"]
+
+
+async def test_no_plan_is_checked_while_an_indefinite_write_can_still_commit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with running(schedulers=0) as world, asyncio.TaskGroup() as group:
+        node = await world.node()
+        first, second = [await planned(world, job(f"big-{n}", cpu=1500)) for n in range(2)]
+        core = world.leader.server.core
+        propose, late_writes = core.propose, []
+
+        async def commit_late(command: Any) -> None:
+            await asyncio.sleep(1)
+            await propose(command)
+
+        async def time_out_once(command: Any, **options: Any) -> Any:
+            if isinstance(command, PlanResults) and not late_writes:
+                late_writes.append(group.create_task(commit_late(command)))
+                raise IndefiniteError("the write timed out")
+            # Entries commit in the order in which they were proposed.
+            await asyncio.gather(*late_writes)
+            return await propose(command, **options)
+
+        monkeypatch.setattr(core, "propose", time_out_once)
+        with pytest.raises(IndefiniteError):
+            await submit(world, first)
+        (outcome,) = await submit(world, second)
+        assert outcome.rejected_nodes == [node.id]
+        assert live(node) == ["big-0.group[0]"]
 
 
 async def test_plan_for_a_purged_job_is_rejected_with_a_reason() -> None:
