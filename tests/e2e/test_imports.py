@@ -246,6 +246,51 @@ def test_a_kubernetes_upgrade_keeps_its_data_and_a_rollback_restores_its_secret(
     wait_for_lines(cluster, cli, "db", ["aba"])
 
 
+@pytest.mark.long
+def test_an_import_waits_for_helm_hooks_and_fails_with_them(cli: Cli, tmp_path: Path) -> None:
+    def workload(kind: str, name: str, script: str, **metadata: Json) -> Json:
+        container = {"name": "c", "image": IMAGE, "command": ["sh", "-c", script]}
+        pod = {"terminationGracePeriodSeconds": 1, "containers": [container]}
+        spec = {"template": {"spec": pod}} | ({"backoffLimit": 0} if kind == "Job" else {})
+        return {"kind": kind, "metadata": {"name": name, **metadata}, "spec": spec}
+
+    def apply(version: int, *, status: int) -> list[int]:
+        hook = {"helm.sh/hook": "pre-install,pre-upgrade"}
+        objects = [
+            workload("Deployment", "app", f"echo {version}; exec sleep 600"),
+            workload("Job", "migrate", f"sleep 2; exit {status}", annotations=hook),
+        ]
+        (tmp_path / "hooks.json").write_text(json.dumps(objects))
+        cli("import", "-apply", "k8s", tmp_path / "hooks.json", status=status)
+        running = (row for row in allocations(cli, "hooks") if row["ClientStatus"] == "running")
+        return [row["JobVersion"] for row in running]
+
+    assert apply(1, status=0) == [0]
+    assert apply(2, status=1) == [0]
+
+
+@pytest.mark.long
+def test_a_container_that_shares_processes_restarts_with_the_first(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    scripts = {"first": "sleep 4", "second": "echo joined; exec sleep 600"}
+    containers = [
+        {"name": name, "image": IMAGE, "command": ["sh", "-c", script]}
+        for name, script in scripts.items()
+    ]
+    spec = {"shareProcessNamespace": True, "containers": containers}
+    (tmp_path / "pair.json").write_text(
+        json.dumps({"kind": "Pod", "metadata": {"name": "pair"}, "spec": spec})
+    )
+    cli("import", "-apply", "-detach", "k8s", tmp_path / "pair.json")
+
+    def has_rejoined() -> bool:
+        logs = cluster.folder.glob("*/data/alloc/*/alloc/logs/second.stdout.0")
+        return any(log.read_text().count("joined") > 2 for log in logs)
+
+    until(has_rejoined, seconds=120, what="three starts in one allocation", every_s=0.5)
+
+
 def test_a_stack_that_is_rejected_changes_nothing(
     cluster: RealCluster, cli: Cli, tmp_path: Path
 ) -> None:

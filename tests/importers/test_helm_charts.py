@@ -186,6 +186,19 @@ def test_hooks_run_on_their_occasion_and_in_order(started, expected):
     assert result.missing == []
 
 
+@pytest.mark.parametrize(
+    ("kind", "settings", "name"),
+    [
+        ("StatefulSet", {"hostNetwork": True}, "db-${NOMAD_ALLOC_INDEX}"),
+        ("Deployment", {"hostname": "shared"}, "db-${NOMAD_SHORT_ALLOC_ID}"),
+    ],
+)
+def test_each_pod_has_its_own_name_whatever_its_host_name_is(kind, settings, name):
+    env = [{"name": "NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]
+    template = {"spec": pod("db", settings, env=env)["spec"]}
+    assert k8s(obj(kind, "db", spec={"template": template})).group().tasks[0].env["NAME"] == name
+
+
 def test_workloads_of_different_kinds_can_share_a_name():
     result = k8s(workload("Job", "db"), workload("StatefulSet", "db"))
     assert {job.id: job.job["Type"] for job in result.stack.jobs} == {

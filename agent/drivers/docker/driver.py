@@ -71,7 +71,12 @@ from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
 from nomadpy.agent.drivers.docker.logs import LogFollower
-from nomadpy.agent.drivers.docker.named_containers import create_named, remove_named, remove_quietly
+from nomadpy.agent.drivers.docker.named_containers import (
+    create_named,
+    joins_processes,
+    remove_named,
+    remove_quietly,
+)
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.agent.drivers.docker.subpaths import with_subpaths
@@ -445,7 +450,7 @@ class DockerDriver:
             if isinstance(error, EngineError | OSError):
                 raise DriverError(
                     f"Failed to start container {container[:12]}: {error}",
-                    recoverable=getattr(error, "recoverable", True),
+                    recoverable=getattr(error, "recoverable", True) or joins_processes(task),
                 ) from error
             raise
         self._adopt(task, container, image, health_of(facts), tty=spec.tty, follows=follows)

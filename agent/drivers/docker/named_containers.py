@@ -22,6 +22,11 @@ log = logs.get(__name__)
 _REMOVE_TIMEOUT_S = 30.0
 
 
+def joins_processes(task: TaskConfig) -> bool:
+    """Whether the task joins another container's PID namespace. It cannot start while that one restarts, so it must retry."""
+    return str(task.config.get("pid_mode")).startswith("container:")
+
+
 async def create_named(
     engine: DockerEngine, task: TaskConfig, body: dict[str, Any], attempts: int
 ) -> str:
@@ -34,7 +39,7 @@ async def create_named(
             if error.answer_status != 409:
                 raise DriverError(
                     f"Failed to create container: {error.message}",
-                    recoverable=error.recoverable,
+                    recoverable=error.recoverable or joins_processes(task),
                 ) from error
             log.info("container name is already in use", name=name, attempt=attempt)
             await _free_name(engine, name, task)

@@ -47,6 +47,7 @@ from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import check_earlier_failure
+from nomadpy.stacks.selection import dependencies
 
 STRICT = Flag(
     "strict",
@@ -132,7 +133,7 @@ def import_(call: Call) -> int:
         if options.text("out"):
             _write(stack, options.text("out"))
         if lock:
-            return apply(call, stack, lock)
+            return apply(call, stack, lock, awaits_dependencies=_is_kubernetes(format_))
     if not options.text("out"):
         say("\n".join(job.text for job in stack.jobs).rstrip("\n"))
         if (
@@ -169,7 +170,7 @@ def converted(
         raise UsageError(
             "-semantics must be compose or swarm, and applies only to the compose format"
         )
-    is_kubernetes = format_.lower() in ("kubernetes", "k8s")
+    is_kubernetes = _is_kubernetes(format_)
     inputs.compose_semantics = semantics == "compose"
     if inputs.compose_semantics and call.options.on("apply"):
         inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
@@ -203,6 +204,10 @@ def converted(
         return with_versioned_secrets(call.client, stack)
     show_report(call, report)
     return stack
+
+
+def _is_kubernetes(format_: str) -> bool:
+    return format_.lower() in ("kubernetes", "k8s")
 
 
 def deploy_lock(call: Call) -> DeployLock:
@@ -325,8 +330,13 @@ def _write(stack: Stack, directory: str) -> None:
     say(each_line(f"  nomadpy {line}" for line in lines))
 
 
-def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
-    """Apply a stack and monitor its jobs. Returns the exit code of `job run`."""
+def apply(
+    call: Call, stack: Stack, lock: DeployLock | None = None, *, awaits_dependencies: bool = False
+) -> int:
+    """Apply a stack and monitor its jobs. Returns the exit code of `job run`.
+
+    awaits_dependencies: keep monitoring while jobs wait for others, as Helm does for its hooks.
+    """
     namespaces, release = sorted({job.namespace for job in stack.jobs}), None
     if lock:
         lock.acquire(namespaces[0], stack.name)
@@ -349,8 +359,9 @@ def apply(call: Call, stack: Stack, lock: DeployLock | None = None) -> int:
         _follow(call, job, response) for job, response in followed if response.get("EvalID")
     }
     status = 1 if 1 in statuses else max(statuses, default=0)
+    is_waiting = awaits_dependencies and any(dependencies(job.job) for job in stack.jobs)
     if release is not None:
-        if followed and not status and _has_more_to_decide(release.release):
+        if followed and not status and (is_waiting or _has_more_to_decide(release.release)):
             status = follow_stack(call, followed)
         status = conclude(call, release, status)
     for namespace in namespaces:

@@ -35,7 +35,7 @@ def fact(pod: Pod, origin: Field, container: Field) -> str | None:
             items |= pod.instance_metadata
             return items.get(path.removeprefix(f"{prefix}['").removesuffix("']"), "")
     return {
-        "metadata.name": group.hostname or f"{group.name}-{reference('NOMAD_SHORT_ALLOC_ID')}",
+        "metadata.name": pod.name or f"{group.name}-{reference('NOMAD_SHORT_ALLOC_ID')}",
         "metadata.namespace": reference("NOMAD_NAMESPACE"),
         "metadata.uid": reference("NOMAD_ALLOC_ID"),
         "spec.serviceAccountName": pod.spec["serviceAccountName"].text() or "default",

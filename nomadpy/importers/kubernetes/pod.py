@@ -33,6 +33,8 @@ class Pod:
     subdomain: str = ""
     """The Service that governs its StatefulSet."""
     destination: Destination = field(default_factory=Destination)
+    name: str = ""
+    """Its name, or "" if every instance gets a random one."""
     needs_api: bool = False
     instance_metadata: dict[str, str] = field(default_factory=dict)
     """The labels and annotations that its controller gives each pod."""

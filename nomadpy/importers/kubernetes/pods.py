@@ -27,7 +27,7 @@ def read_pod(pod: Pod) -> None:
             spec["dnsPolicy"].blocks("service names do not resolve in host network mode")
     else:
         group.hostname = (
-            spec["hostnameOverride"].text() or group.hostname or spec["hostname"].text()
+            group.hostname or spec["hostnameOverride"].text() or spec["hostname"].text()
         )
     if not list(spec["containers"]):
         raise spec["containers"].error("is missing")
@@ -100,7 +100,12 @@ def _account_for_fs_group(pod: Pod) -> None:
     fs_group = pod.spec["securityContext"]["fsGroup"]
     mounts = (mount for container in pod.group.containers for mount in container.mounts)
     writable = [mount for mount in mounts if not mount.read_only and mount.kind != "host"]
-    if any(mount.kind == "external" or mount.source in pod.group.csi for mount in writable):
+    is_foreign = any(
+        mount.kind == "external" or mount.source in pod.group.csi for mount in writable
+    )
+    if is_foreign and pod.group.name in pod.destination.started:
+        fs_group.differs("the volume's files keep their own group")
+    elif is_foreign:
         fs_group.blocks(
             "the volume's files are not given to this group, so the container may be unable to write to it; "
             "change their owner in an init container, and remove fsGroup"

@@ -178,10 +178,10 @@ def _deployment(spec: Field, _: Workload, pod: Pod) -> None:
 
 def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
     pod.group.count = spec["replicas"].integer(1)
-    pod.group.hostname = f"{workload.id}-{reference('NOMAD_ALLOC_INDEX')}"
+    pod.name = pod.group.hostname = f"{workload.id}-{reference('NOMAD_ALLOC_INDEX')}"
     _rolling(spec, pod.group)
     pod.instance_metadata = {
-        "statefulset.kubernetes.io/pod-name": pod.group.hostname,
+        "statefulset.kubernetes.io/pod-name": pod.name,
         "apps.kubernetes.io/pod-index": reference("NOMAD_ALLOC_INDEX"),
     }
     spec["ordinals"].accept(start="0")
@@ -257,6 +257,7 @@ def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
 
 
 def _pod(spec: Field, workload: Workload, pod: Pod) -> None:
+    pod.name = name_of(workload.origin)
     policies = {"Always": None, "OnFailure": Restart(), "Never": Restart(0)}
     if restart := spec["restartPolicy"].choice(policies, None):
         workload.type, pod.group.restart = "batch", restart

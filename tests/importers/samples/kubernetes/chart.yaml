@@ -47,8 +47,8 @@ spec:
               echo $(cat /conf/note /db/note /secrets/password)
               touch /one/started
               exec sleep 600
-          lifecycle: {postStart: {exec: {command: [touch, /one/hook]}}}
-          startupProbe: {exec: {command: [test, -e, /one/started]}, periodSeconds: 1, timeoutSeconds: 9, failureThreshold: 60}
+          lifecycle: {postStart: {exec: {command: [busybox, touch, /one/hook]}}}
+          startupProbe: {exec: {command: [busybox, test, -e, /one/started]}, periodSeconds: 1, timeoutSeconds: 9, failureThreshold: 60}
           volumeMounts:
             - {name: one, mountPath: /one}
             - {name: two, mountPath: /two}
