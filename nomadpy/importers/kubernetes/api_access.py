@@ -17,8 +17,6 @@ def account_for_api_access(pod: Pod) -> None:
     spec.ignore("serviceAccount")
     name = field.text() or "default"
     account = objects.find("ServiceAccount", pod.namespace, name)
-    if account is not None:
-        account.ignore("secrets")
     if not _has_token(spec, account):
         return
     if _has_permissions(objects, pod.namespace, name):

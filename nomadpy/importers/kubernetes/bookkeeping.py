@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from nomadpy.importers.kubernetes.objects import Objects
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.source import Field
 
@@ -45,6 +46,12 @@ def account_for_pod(pod: Pod, *controllers: Field) -> None:
     for volume in pod.spec["volumes"]:
         if volume["name"].text() not in mounted:
             volume.omit("no container mounts it")
+
+
+def account_for_service_accounts(objects: Objects) -> None:
+    """An account's `secrets` only lists what its pods may mount. Its annotations and pull secrets stay in the report."""
+    for account in objects.peek("ServiceAccount"):
+        account.ignore("secrets")
 
 
 def _add_checksums(pod: Pod) -> None:

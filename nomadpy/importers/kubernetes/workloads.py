@@ -5,7 +5,11 @@ from __future__ import annotations
 from nomadpy.importers.blocked_routes import refuse_blocked
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.kubernetes.api_access import account_for_api_access
-from nomadpy.importers.kubernetes.bookkeeping import account_for_metadata, account_for_pod
+from nomadpy.importers.kubernetes.bookkeeping import (
+    account_for_metadata,
+    account_for_pod,
+    account_for_service_accounts,
+)
 from nomadpy.importers.kubernetes.claims import read_claim
 from nomadpy.importers.kubernetes.helm_hooks import due_workloads, order_hooks
 from nomadpy.importers.kubernetes.http_routes import add_http_route
@@ -92,6 +96,7 @@ def read(inputs: Inputs) -> list[Workload]:
     for manifest in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(manifest) for _, pod in workloads):
             manifest.skip("no pod in the imported files belongs to it")
+    account_for_service_accounts(objects)
     for document in objects.used():
         account_for_metadata(document["metadata"])
     objects.report_unused()
