@@ -17,7 +17,14 @@ from nomadpy.agent import task_env
 from nomadpy.agent.drivers.base import BuiltInHealth
 from nomadpy.agent.hooks.base import HookedAlloc, HookedTask
 from nomadpy.agent.services.addresses import AddressError, Place
-from nomadpy.agent.services.check_rules import CheckSpec, Outcome, Record, consul_state, spec_of
+from nomadpy.agent.services.check_rules import (
+    CheckSpec,
+    Outcome,
+    Record,
+    consul_state,
+    spec_of,
+    with_startup,
+)
 from nomadpy.agent.services.checks import Check, Checks
 from nomadpy.agent.services.image_checks import image_outcome, image_spec, uses_image_checks
 from nomadpy.agent.services.mirror import MirroredService, ServiceMirror
@@ -268,6 +275,8 @@ class AllocServices:
                 )
                 for check in service.checks or ()
             ]
+            tasks = task_env.group_of(subject.alloc).tasks or ()
+            specs = [with_startup(spec, tasks) for spec in specs]
             specs += [
                 image_spec(subject.alloc, service, row, name)
                 for name in self._image_checked(subject.alloc, owner or service.task_name)

@@ -7,16 +7,18 @@ Consul provider, for HTTP status 429. In a `strict` check, both are failures.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from typing import Literal
 
 import msgspec
 
 from nomadpy.agent.services.addresses import AddressError, Place, check_address, port_inside
-from nomadpy.agent.task_env import TaskEnvironment, group_of
+from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.consul.catalog import CheckState, CheckStatus
 from nomadpy.models.jobs.lifecycle import STARTUP_CHECK
 from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck
+from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.units import SECOND
 
 Status = Literal["success", "warning", "failure", "pending"]
@@ -159,11 +161,13 @@ def spec_of(
         provider=service.provider,
         inside=netns,
         definition=definition,
-        is_startup=any(
-            (spec.name, (spec.meta or {}).get(STARTUP_CHECK)) == (task, check.name)
-            for spec in group_of(alloc).tasks or ()
-        ),
     )
+
+
+def with_startup(spec: CheckSpec, tasks: Iterable[Task]) -> CheckSpec:
+    """Mark the check if its task names it as its startup check."""
+    named = ((task.name, (task.meta or {}).get(STARTUP_CHECK)) for task in tasks)
+    return msgspec.structs.replace(spec, is_startup=(spec.task, spec.definition.name) in named)
 
 
 def first_record(spec: CheckSpec, now_s: int) -> Record:
