@@ -41,7 +41,7 @@ EXEMPT = {
 """Path prefixes that are never mutated, and why."""
 
 _IMPORT = re.compile(r"^\s*from ([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
-_UNUSABLE_TESTS = re.compile(r"tests/(architecture|bench|docs|drill|e2e|mutation|simulation)/")
+_UNUSABLE_TESTS = re.compile(r"tests/(architecture|bench|docs|drill|e2e|mutation)/")
 """These are slow, or need parts of the repository that the sandbox lacks."""
 _ACCESS_TESTS = "tests/api/test_least_privilege.py"
 _IMPORT_SCORE, _DIRECTORY_SCORE = 12, 6
@@ -73,6 +73,9 @@ def files_testing(module):
     """
     name = module_name(module)
     directory = Path("tests", module.removeprefix("nomadpy/")).parent
+    if module.startswith(("nomadpy/fsm/", "nomadpy/state/tables/", "nomadpy/state/derive")):
+        # The tables are tested through the commands that write them.
+        directory = Path("tests/fsm")
     words, own_words = _words(module), _words(Path(module).name)
     authorizes = "authorizes" in safety_roles(module, (ROOT / module).read_text())
     weights = _word_weights()
@@ -119,6 +122,7 @@ def _imports_by_test_file():
     for file in _files(ROOT, "tests", "test_*.py"):
         source = (ROOT / file).read_text()
         is_slow = re.search(r"^pytestmark = \[?\s*pytest\.mark\.(real_time|slow)", source, re.M)
+        is_slow = is_slow or file.startswith("tests/simulation/")
         is_quick = not is_slow or file.removeprefix("tests/") in QUICK
         if is_quick and not _UNUSABLE_TESTS.match(file):
             imports[file] = set()

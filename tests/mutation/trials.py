@@ -26,6 +26,9 @@ from tests.mutation.targets import module_name
 _SLOWDOWN, _MARGIN_S = 3, 2.0
 """A test hangs if it needs this many times its usual CPU time, plus the margin. A busy machine does not change that."""
 _WAIT_S = 120
+_MISSED = ("survived", "not reached")
+_OTHER_TESTS = 25
+_PROGRESS_EVERY = 25
 
 
 class Trials:
@@ -36,6 +39,7 @@ class Trials:
         self._mutants, self._files_by_path, self._say = mutants, files_by_path, say
         self._items, self._cpu_s = {}, {}
         self._functions, self._probed = {}, {}
+        self._reaching = {}
 
     def pytest_collectreport(self, report):
         if report.failed:
@@ -45,13 +49,22 @@ class Trials:
     def pytest_runtestloop(self, session):
         self._items = {item.nodeid: item for item in session.items}
         self._prepare()
-        outcomes = Counter()
+        outcomes, missed = Counter(), []
         for number, mutant in enumerate(self._mutants, 1):
             tree, line = mutant.apply()
-            outcome = self._try(mutant, _compile(tree, mutant.path))
+            code = _compile(tree, mutant.path)
+            outcome = self._try_own_files(mutant, code)
+            if outcome in _MISSED:
+                missed.append((mutant, code, line, outcome))
+            else:
+                outcomes[outcome] += 1
+            if number % _PROGRESS_EVERY == 0:
+                self._say(f"Tried {number} mutants, of which {outcomes.total()} were caught.")
+        for mutant, code, line, first_outcome in missed:
+            outcome = self._try_other_files(mutant, code) or first_outcome
             outcomes[outcome] += 1
-            if outcome != "killed":
-                self._say(f"[{number}/{len(self._mutants)}] {outcome}: {mutant.name}\n    {line}")
+            if outcome in _MISSED:
+                self._say(f"{outcome}: {mutant.name}\n    {line}")
         totals = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
         cpu_s = sum(os.times()[:4])
         self._say(f"{len(self._mutants)} mutants in {cpu_s:.0f} s of CPU time: {totals}")
@@ -67,30 +80,45 @@ class Trials:
             self._probed[path] = _compile(tree, path)
         self._functions = _functions_by_path(self._files_by_path)
 
-    def _try(self, mutant, code):
+    def _try_own_files(self, mutant, code):
         outcome = "not reached"
         for file in self._files_by_path[mutant.path]:
-            tests = self._tests_by_statement(file)[mutant.path, *mutant.statement]
-            if not tests:
-                continue
-            tests.sort(key=self._cpu_s.get)
-            failed = _in_fork(functools.partial(self._mutate_and_test, mutant.path, code, tests))
-            if failed is None:
-                return "hung or crashed"
-            if failed and self._passes_alone(failed):
-                return "killed"
-            if failed:
-                self._say(f"Ignoring {failed}, which fails without a mutation when it runs alone.")
-            outcome = "survived"
+            if file not in self._reaching:
+                self._reaching[file] = self._tests_by_statement(file)
+            if tests := self._reaching[file][mutant.path, *mutant.statement]:
+                outcome = self._try(mutant, code, sorted(tests, key=self._cpu_s.get))
+            if outcome not in _MISSED:
+                break
         return outcome
+
+    def _try_other_files(self, mutant, code):
+        """Try the fastest tests of the files that ran for other modules. Returns None if none reaches the mutant."""
+        tests = [
+            test
+            for file, reaching in self._reaching.items()
+            if file not in self._files_by_path[mutant.path]
+            for test in reaching[mutant.path, *mutant.statement]
+        ]
+        fastest = sorted(tests, key=self._cpu_s.get)[:_OTHER_TESTS]
+        return self._try(mutant, code, fastest) if fastest else None
+
+    def _try(self, mutant, code, tests):
+        failed = _in_fork(functools.partial(self._mutate_and_test, mutant.path, code, tests))
+        if failed is None:
+            return "hung or crashed"
+        if not failed:
+            return "survived"
+        if self._passes_alone(failed):
+            return "killed"
+        self._say(f"Ignoring {failed}, which fails without a mutation when it runs alone.")
+        return self._try(mutant, code, [test for test in tests if test != failed])
 
     def _mutate_and_test(self, path, code, tests):
         _replace_code(self._functions[path], code)
         return self._first_failure(tests)
 
-    @functools.cache  # noqa: B019
     def _tests_by_statement(self, file):
-        """Return the tests that reach each mutated statement. A file runs only once a mutant needs it."""
+        """Run a file, and return the tests that reach each mutated statement."""
         reaching = defaultdict(list)
         baseline = _in_fork(functools.partial(self._measure, file))
         if baseline is None:
