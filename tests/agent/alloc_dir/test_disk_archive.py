@@ -219,3 +219,12 @@ def test_arbitrary_bytes_never_crash_the_unpacker(
     with pytest.raises(ArchiveError):
         unpacked(chunks, root)
     assert os.listdir(root) == []
+
+
+def test_an_interrupted_extraction_leaves_nothing_for_the_next(tmp_path: Path) -> None:
+    interrupted = Unpacker(tmp_path, ["web"], most_bytes=MAX_BYTES)
+    (tmp_path / disk_archive.ASIDE / "partial").write_text("from an earlier attempt")
+    Unpacker(tmp_path, ["web"], most_bytes=MAX_BYTES)
+    assert list((tmp_path / disk_archive.ASIDE).iterdir()) == []
+    interrupted.discard()
+    assert list(tmp_path.iterdir()) == []

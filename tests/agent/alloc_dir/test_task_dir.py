@@ -46,6 +46,7 @@ async def test_the_layout_and_modes_are_nomads(tmp_path: Path) -> None:
     assert not root.exists()
 
 
+@pytest.mark.needs_root
 @pytest.mark.failif(os.geteuid() != 0, reason="mounting needs root")
 async def test_secrets_are_in_memory_where_the_agent_may_mount(tmp_path: Path) -> None:
     directories = HostDirectories(tmp_path)
@@ -88,6 +89,7 @@ async def test_a_tasks_symlink_cannot_redirect_writes(tmp_path: Path) -> None:
     assert await directories.read(ALLOC, "web", "local/away/f") is None
     # A symlink at the destination is replaced, not followed.
     os.symlink(outside / "f", f"{paths.local}/f")
+    assert await directories.read(ALLOC, "web", "local/f") is None
     await directories.write(ALLOC, "web", "local/f", b"x", mode=0o644, user="")
     os.rmdir(paths.secrets)
     os.symlink(outside, paths.secrets)

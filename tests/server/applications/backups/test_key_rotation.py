@@ -77,6 +77,18 @@ async def test_a_rotation_sends_clients_to_new_repositories_and_loses_no_key(buc
         assert not grant.read_only
 
 
+async def test_a_recovery_file_needs_the_newer_version_only_after_a_rotation(bucket):
+    async with storage() as store:
+        world = store.world
+        await bucket.connect(store)
+        await enable(world)
+        assert (await world.get(methods.RECOVERY_FILE))["Version"] == 1
+        keys = next_keys([keys_of(world)], SystemEntropy())
+        await world.call(methods.REPLACE_KEYS, KeysWrite(keys=keys))
+        recovery = await world.get(methods.RECOVERY_FILE)
+        assert (recovery["Version"], recovery["Keys"]["Password"]) == (2, keys.password)
+
+
 @pytest.mark.slow
 async def test_a_cluster_with_a_retired_server_writes_nothing_until_the_marker_is_deleted(bucket):
     async with storage(servers=3) as store:

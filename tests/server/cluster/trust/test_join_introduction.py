@@ -26,3 +26,9 @@ async def test_the_introduction_from_a_join_is_bound_to_the_node_name():
             await register(msgspec.structs.replace(node, name="other"))
         await register(node)
         assert world.state.node(node.id).name == "worker"
+
+
+async def test_a_join_without_a_node_name_gets_no_introduction():
+    async with running(introduction_enforcement="strict") as world:
+        await bootstrap_ca(world)
+        assert not (await joined(world, await token(world))).get("Introduction")

@@ -121,6 +121,8 @@ async def test_a_token_changes_only_the_names_that_its_policy_lists() -> None:
         await put(world, catalog.REGISTER, rds, token=operator.secret)
         await put(world, catalog.REGISTER_SERVICE, {"Name": "app-1"}, token=token)
         await put(world, catalog.REGISTER, {**rds, "Service": {"Service": "app-1"}}, token=token)
+        own = {"Node": "own", "Address": "10.1.1.2", "Service": {"Service": "app-2"}}
+        await put(world, catalog.REGISTER, own, token=token)
         stolen = {"Name": "app-1", "Check": {"CheckID": "service:db", "TTL": "5s"}}
         moved = {**rds, "Address": "10.6.6.6", "Service": {"Service": "app-1"}}
         denied: list[tuple[Any, Any, dict[str, str]]] = [
@@ -131,6 +133,7 @@ async def test_a_token_changes_only_the_names_that_its_policy_lists() -> None:
             (catalog.REGISTER_CHECK, {"Name": "whole node", "TTL": "5s"}, {}),
             (catalog.REGISTER_CHECK, {"Name": "c", "TTL": "5s", "ServiceID": "db"}, {}),
             (catalog.REGISTER, moved, {}),
+            (catalog.REGISTER, {"Node": "own", "Address": "10.6.6.6"}, {}),
             (catalog.DEREGISTER, {"Node": "rds"}, {}),
             (catalog.DEREGISTER_SERVICE, None, {"identity": "db"}),
             (catalog.DEREGISTER_CHECK, None, {"identity": "service:db"}),

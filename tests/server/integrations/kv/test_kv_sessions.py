@@ -145,3 +145,14 @@ async def test_sessions_are_private_to_their_namespace_and_limited(monkeypatch):
         assert await other.sessions() == []
         await other.session()
         assert len(world.state.rows(schema.SESSIONS)) == 2
+
+
+async def test_a_session_that_has_ended_cannot_take_a_lock():
+    async with running() as world:
+        await world.node()
+        store = KVClient(world)
+        session = await store.session()
+        await store.destroy(session)
+        with pytest.raises(InvalidRequestError, match="invalid session"):
+            await store.apply("lock", "leader", session=session)
+        assert await store.get("leader") is None

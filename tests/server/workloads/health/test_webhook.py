@@ -83,6 +83,14 @@ async def test_a_full_backlog_drops_the_oldest_events_and_counts_them() -> None:
         assert [event["JobID"] for event in receiver.events] == ["idle-2", "idle-3", "idle-4"]
 
 
+async def test_a_full_queue_keeps_its_newest_events() -> None:
+    async with running() as world:
+        for number in range(5):
+            change = HealthChange(record=HealthRecord(job_id=f"j{number}"), event_id=str(number))
+            await world.leader.server.core.propose(JobHealthUpdate(changes=[change], max_backlog=3))
+        assert sorted(world.state.rows(schema.HEALTH_NOTIFICATIONS).keys()) == [3, 4, 5]
+
+
 async def test_a_change_that_is_proposed_twice_is_queued_once() -> None:
     async with running() as world:
         for event_id in ("first", "second"):
