@@ -103,11 +103,13 @@ class Options:
     replays: Sequence[tuple[str, str]] = ()
     """The failures and calls that an exploration tries, instead of all."""
     with_kills: bool = False
+    setup: str = ""
 
     @property
     def shell_commands(self) -> dict[str, str]:
         """The user's shell commands, by the flag that sets each one."""
         checks = {"-write": self.write, "-verify": self.verify, "-invariant": self.invariant}
+        checks["-setup"] = self.setup
         commands = {flag: line for flag, line in checks.items() if not is_request(line)}
         commands["-traffic"] = self.traffic
         commands |= {f"-probe-command {name}": line for name, line in self.commands.items()}
@@ -128,6 +130,7 @@ class Options:
             write=exported(self.write),
             verify=exported(self.verify),
             invariant=exported(self.invariant),
+            setup=exported(self.setup),
             traffic=exported(self.traffic),
             commands={name: exported(line) for name, line in self.commands.items()},
             faults={

@@ -19,7 +19,7 @@ _LISTS = (
     "require",
 )  # fmt: skip
 _TEXTS = (
-    "expect", "invariant", "rate", "recovery-timeout", "schedule", "settle", "time-limit", "timeout", "traffic",
+    "expect", "invariant", "rate", "recovery-timeout", "schedule", "settle", "setup", "time-limit", "timeout", "traffic",
     "verify", "verify-timeout", "write",
 )  # fmt: skip
 _SWITCHES = ("explore", "preview", "with-kills")

@@ -65,6 +65,7 @@ PARTS = {
     "drill-year-after": "drill/test_year_after.py",
     "drill-apps": "drill/test_other_applications.py",
     "drill-reference": "drill/test_reference_applications.py",
+    "drill-exploration": "drill/test_exploration.py",
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",
     "e2e-stacks": "e2e/test_stack_*.py",

@@ -43,6 +43,11 @@ NO_VERDICT = 3
             "On a preview, fail each call that the requests make, one at a time, and check the data afterward. "
             "This lowers the defaults of -timeout (10s), -settle (1.5s), -verify-timeout and -recovery-timeout (30s).",
         ),
+        text(
+            "setup",
+            "With -explore, a shell command or a request that prepares the empty preview, for up to 10m.",
+            "command",
+        ),
         Flag("with-kills", "With -explore, also kill the caller after each call. This is slow."),
         many(
             "replay",

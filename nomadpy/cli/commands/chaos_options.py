@@ -65,8 +65,6 @@ def service_faults(call: Call) -> list[str]:
 def options_of(call: Call) -> Options:
     """Validate the flags without contacting the cluster."""
     options, is_application = call.options, tests_application(call)
-    if not explores(call) and options.on("with-kills"):
-        raise UsageError("-with-kills requires -explore")
     if not explores(call) and "CHAOS_ID" in options.text("invariant"):
         raise UsageError(
             "Only -explore sets $CHAOS_ID for -invariant. Check all data at once instead."
@@ -124,6 +122,7 @@ def options_of(call: Call) -> Options:
         write=write,
         verify=verify,
         invariant=invariant,
+        setup=_command(call, "setup"),
         faults=faults,
         steps=steps,
         selected=options.many("fault"),
@@ -188,8 +187,8 @@ def _command(call: Call, flag: str) -> str:
 
 
 def _check_requests(call: Call) -> list[Request]:
-    """Return those of -write, -verify and -invariant that are requests."""
-    texts = map(call.options.text, ("write", "verify", "invariant"))
+    """Return those of -write, -verify, -invariant and -setup that are requests."""
+    texts = map(call.options.text, ("write", "verify", "invariant", "setup"))
     try:
         return [parse_request(text) for text in texts if is_request(text)]
     except ValueError as error:

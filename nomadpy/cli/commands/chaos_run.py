@@ -58,6 +58,11 @@ def run(call: Call) -> int:
         from nomadpy.cli.commands import chaos_explore
 
         return chaos_explore.run(call, typed)
+    for flag in ("setup", "with-kills"):
+        if flag in typed:
+            raise UsageError(f"-{flag} requires -explore")
+        if call.options.given.pop(flag, None) is not None:
+            warn(f"Only -explore and -replay use the saved option {flag}.")
     options = dataclasses.replace(options_of(call), is_subset=is_subset)
     logs = NewLogLines()
     for flag in ("report", "junit"):

@@ -56,6 +56,7 @@ class Scope:
 
     requests: Sequence[Request]
     settings: Settings
+    setup: Request | None = None
     replays: Sequence[tuple[str, str]] = ()
     with_kills: bool = False
     timeout_s: float
@@ -102,12 +103,16 @@ class Explorer:
         return Judge(self._scope.settings.ledger, self._scope.settings.invariant)
 
     async def _attach(self) -> None:
-        """Restart the services whose connections had to be reset, so that no request meets a dead one."""
+        """Prepare a new preview. Services whose connections had to be reset restart, so that no request meets a dead one."""
         reset = await self._relays.attach()
         await self._relays.begin()
         self._listeners = dict(self._relays.listeners.values())
         if reset:
             await self._restart(sorted(reset))
+        if self._scope.setup:
+            self.activity = "Running -setup"
+            if failure := await self._scope.setup.send(0):
+                raise CliError(f"-setup failed ({failure}), so nothing was tried.")
 
     async def _restart(self, services: Sequence[str]) -> None:
         self.activity = f"Restarting {', '.join(services)}"

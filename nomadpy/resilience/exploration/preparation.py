@@ -12,8 +12,9 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.resilience.application import DeployedApplication
 from nomadpy.resilience.exploration.explorer import Explorer, Scope
 from nomadpy.resilience.exploration.preview import Preview
-from nomadpy.resilience.exploration.requests import requests_of
+from nomadpy.resilience.exploration.requests import Request, requests_of
 from nomadpy.resilience.preparation import Options, plan_requests
+from nomadpy.resilience.probes import is_request, parse_request
 from nomadpy.resilience.services import Services
 from nomadpy.stacks.jobs import job_tasks
 
@@ -21,11 +22,12 @@ TIMEOUT_S = 10.0
 SETTLE_S = 1.5
 PATIENCE_S = 30.0
 RECOVERY_S = 30.0
+SETUP_S = 600.0
 MAX_REPLAYS = 200
 
 _EXTRA_HOST = re.compile(r"([^:=]+)[:=]\[?([^\]]+)\]?")
 _REPLAYED_FLAGS = (
-    "f", "write", "verify", "invariant", "probe", "probe-command", "expect", "expect-body", "header", "cookie",
+    "f", "setup", "write", "verify", "invariant", "probe", "probe-command", "expect", "expect-body", "header", "cookie",
     "allow-outside", "timeout", "settle", "verify-timeout", "recovery-timeout",
 )  # fmt: skip
 _MAY_BE_SECRET = re.compile(r"pass|secret|token|key|auth|://[^/ ]*@| -[pau]\s*\S", re.IGNORECASE)
@@ -49,6 +51,7 @@ def new_explorer(
     scope = Scope(
         requests=requests,
         settings=plan.settings,
+        setup=_setup(options, application) if options.setup else None,
         replays=options.replays,
         with_kills=options.with_kills,
         timeout_s=timeout_s,
@@ -65,6 +68,22 @@ def new_explorer(
     if not (options.with_kills or options.replays):
         notes.append("No caller was killed. Add -with-kills for that.")
     return explorer
+
+
+def _setup(options: Options, application: DeployedApplication) -> Request:
+    """Plan -setup like a probe, so that it gets the preview's addresses."""
+    is_command = not is_request(options.setup)
+    only_setup = dataclasses.replace(
+        options,
+        template=replace(options.template, timeout_s=SETUP_S),
+        rate=0,
+        requests=[] if is_command else [parse_request(options.setup)],
+        commands={"-setup": options.setup} if is_command else {},
+        write="",
+        expected=(),
+    )
+    (request,) = requests_of(plan_requests(only_setup, application).settings, "")
+    return request
 
 
 def replay_words(spec: str, given: Mapping[str, object]) -> list[str]:

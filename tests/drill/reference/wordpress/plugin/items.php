@@ -17,5 +17,5 @@ add_action('wp_loaded', function () {
         exit('stored');
     }
     $numbers = $wpdb->get_col("SELECT post_title FROM $wpdb->posts WHERE post_status = 'private'");
-    exit(implode(' ', array_filter($numbers, fn ($n) => is_file(WP_CONTENT_DIR . "/uploads/$n.txt"))));
+    exit(implode("\n", array_filter($numbers, fn ($n) => is_file(WP_CONTENT_DIR . "/uploads/$n.txt"))));
 });

@@ -23,7 +23,7 @@ def items(request):
         Item.objects.create(number=number)
         return respond("stored")
     numbers = Item.objects.values_list("number", flat=True)
-    return respond(" ".join(str(n) for n in numbers if default_storage.exists(f"{n}.txt")))
+    return respond("\n".join(str(n) for n in numbers if default_storage.exists(f"{n}.txt")))
 
 
 def export(_request, name):
