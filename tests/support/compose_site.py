@@ -55,6 +55,8 @@ def compose_site(*docker_flags, config=""):
 class App:
     """A project directory, whose name is the stack's."""
 
+    timeout_s = 400
+
     def __init__(self, site, directory):
         self.site, self.directory, self.name = site, directory, directory.name
         directory.mkdir(parents=True)
@@ -73,7 +75,7 @@ class App:
             cwd=self.directory,
             env={**os.environ, **self.site.environment, **variables},
             text=True,
-            timeout=400,
+            timeout=self.timeout_s,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

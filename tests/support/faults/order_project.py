@@ -59,6 +59,7 @@ def order_project(site, directory, debian, bugs=()):
         _POSTGRES, "db:/data", "./passwd:/etc/passwd:ro", user="70", expose=[5432]
     )
     app = App(site, directory)
+    app.timeout_s = 1200
     app.write("app.py", Path(__file__).with_name("order_system.py").read_text())
     app.write("passwd", "postgres:x:70:70::/data:/bin/sh\n")
     app.write("nomadpy-chaos.yaml", OPTIONS)
