@@ -40,7 +40,7 @@ MAX_TRIALS = 5000
 MAX_ATTEMPTS = 3
 """A trial is repeated until it has shown a symptom twice, up to this many attempts in all."""
 _START_S = 120.0
-_KNOWN_STUCK_S = 2.0
+_PROMPT_RECOVERY_S = 5.0
 _WARM_UP = 3
 _POLL_S = 0.25
 _CLOCK = SystemClock()
@@ -81,7 +81,8 @@ class Explorer:
         self._listeners: dict[str, int] = {}
         self._known: set[tuple[str, str]] = set()
         self._is_invariant_informative: bool | None = None
-        self._last_write_s = 0.0
+        self._slow_recoveries: dict[str, dict[Trial, None]] = {}
+        self._awaits_recovery = bool(scope.replays)
         self.activity = "Starting the relays"
         self.exploration = Exploration(is_replay=bool(scope.replays))
 
@@ -93,6 +94,7 @@ class Explorer:
             await self._try_all()
             if not self._scope.replays:
                 await self._repeat_suspects()
+                await self._confirm_slow_recoveries()
             await self._conclude()
             self.exploration.is_complete = True
         finally:
@@ -252,50 +254,51 @@ class Explorer:
             return f"{call.caller} already hung on another call to {call.callee}"
         return ""
 
-    async def _try(self, trial: Trial, *, is_patient: bool = False) -> Attempt:
-        attempt = await self._attempt(trial, is_patient=is_patient)
+    async def _try(
+        self, trial: Trial, *, is_patient: bool = False, is_repeat: bool = False
+    ) -> Attempt:
+        attempt = await self._attempt(trial, is_patient=is_patient, is_repeat=is_repeat)
         if self._judge.is_masked:
             await self._unmask(attempt)
-        for symptom in attempt.symptoms:
-            if symptom.kind == STUCK and not self._scope.replays:
-                await self._confirm_stuck(trial, symptom)
         return attempt
 
-    async def _attempt(self, trial: Trial, *, is_patient: bool, is_repeat: bool = False) -> Attempt:
+    async def _attempt(self, trial: Trial, *, is_patient: bool, is_repeat: bool) -> Attempt:
         """Try a failure, bring the application back, and check its data."""
         recording = self.exploration.recordings[trial.request]
         is_patient = is_patient or self._judge.needs_quiet
         was_masked, losses = self._judge.is_masked, self._relays.losses
         attempt = await self._runner.run(recording, trial, is_patient=is_patient)
-        if self._relays.losses > losses and trial.failure not in (KILL, KILL_BEFORE, VOLUME_FULL):
+        if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
+            await asyncio.sleep(_POLL_S)
+            await self._await_start(self._scope.settings.recovery_timeout_s)
+        elif self._relays.losses > losses:
             # A relay that ends takes its connections with it, which is a second fault.
             attempt.is_injected = False
         await self._recover(recording, attempt, is_patient=is_patient)
         await self._judge.observe(attempt)
-        self._last_write_s = _CLOCK.monotonic()
         self._drop_known_symptoms(attempt, is_repeat=is_repeat)
         self.exploration.attempts.append(attempt)
         self.exploration.masked_attempts += was_masked
         return attempt
 
     async def _recover(self, recording: Recording, attempt: Attempt, *, is_patient: bool) -> None:
+        """Restart a service that does not recover soon. Only a later attempt waits long enough to accuse it."""
         trial, timeout_s = attempt.trial, self._scope.settings.recovery_timeout_s
         assert trial is not None
-        if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
-            await asyncio.sleep(_POLL_S)
-            await self._await_start(timeout_s)
         with_workers = is_patient or trial.is_repeated or bool(trial.step and trial.step.is_late)
-        find_stuck = self._runner.find_stuck
-        stuck = await find_stuck(recording, attempt, _KNOWN_STUCK_S, with_workers=with_workers)
-        if stuck is not None and (STUCK, stuck) not in self._known:
-            self.activity = f"Waiting for {stuck or 'the application'} to recover from {trial.spec}"
-            stuck = await find_stuck(recording, attempt, timeout_s, with_workers=with_workers)
+        patience_s = timeout_s if self._awaits_recovery else min(_PROMPT_RECOVERY_S, timeout_s)
+        stuck = await self._runner.find_stuck(
+            recording, attempt, patience_s, with_workers=with_workers
+        )
         if stuck is None:
             return
-        text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
-        if trial.is_repeated and trial.step:
-            text += ", as if it had leaked its connections"
-        attempt.symptoms.append(Symptom(STUCK, text, stuck))
+        if self._awaits_recovery:
+            text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
+            if trial.is_repeated and trial.step:
+                text += ", as if it had leaked its connections"
+            attempt.symptoms.append(Symptom(STUCK, text, stuck))
+        else:
+            self._slow_recoveries.setdefault(stuck, {})[trial] = None
         await self._repair(recording, attempt, stuck)
 
     async def _repair(self, recording: Recording, attempt: Attempt, stuck: str) -> None:
@@ -317,31 +320,27 @@ class Explorer:
         return stuck is None
 
     def _drop_known_symptoms(self, attempt: Attempt, *, is_repeat: bool) -> None:
-        """Report a hang, a storm or a leak once for each link or service, however many of its calls show it."""
+        """Report a hang or a storm once for each link, however many of its calls show it."""
         kept = []
         for symptom in attempt.symptoms:
             key = symptom.kind, symptom.subject
-            is_per_subject = symptom.kind in (HANG, STORM, STUCK)
+            is_per_subject = symptom.kind in (HANG, STORM)
             if is_repeat or self._scope.replays or not (is_per_subject and key in self._known):
                 kept.append(symptom)
             if is_per_subject:
                 self._known.add(key)
         attempt.symptoms = kept
 
-    async def _confirm_stuck(self, trial: Trial, symptom: Symptom) -> None:
-        """Repeat the failure now, while the service is fresh. A leak may have built up over earlier trials."""
-        candidates = [trial]
-        if repeated := trial.as_repeated():
-            candidates += [repeated, repeated]
-        for candidate in candidates:
-            self.activity = f"Repeating {candidate.spec}"
-            attempt = await self._attempt(candidate, is_patient=False, is_repeat=True)
-            is_stuck = any(other.kind == STUCK for other in attempt.symptoms)
-            if is_stuck and self.exploration.sightings_of(candidate, STUCK) > 1:
-                return
-            if not is_stuck and candidate != trial:
-                break
-        self._known.discard((STUCK, symptom.subject))
+    async def _confirm_slow_recoveries(self) -> None:
+        """Find one failure for each service from which it never recovers. A leak may have built up over several trials."""
+        self._awaits_recovery = True
+        for service, trials in self._slow_recoveries.items():
+            repeated = filter(None, map(Trial.as_repeated, trials))
+            for trial in (*sorted(trials, key=lambda trial: not trial.is_repeated), *repeated):
+                self.activity = f"Checking whether {service or 'it'} recovers from {trial.spec}"
+                attempt = await self._attempt(trial, is_patient=False, is_repeat=False)
+                if any(symptom.kind == STUCK for symptom in attempt.symptoms):
+                    break
 
     async def _unmask(self, attempt: Attempt) -> None:
         """Make sure that the invariant, which fails now, can still reveal the next violation."""
@@ -396,16 +395,13 @@ class Explorer:
                 return
             for number, trial in enumerate(suspects, 1):
                 self.activity = f"Repeating {number} of {len(suspects)}: {trial.spec}"
-                attempt = await self._attempt(trial, is_patient=True, is_repeat=True)
-                if self._judge.is_masked:
-                    await self._unmask(attempt)
+                await self._try(trial, is_patient=True, is_repeat=True)
 
     async def _conclude(self) -> None:
         self.activity = "Waiting for background work to repair the data"
         await asyncio.sleep(self._scope.settle_s)
         await self._judge.review()
-        elapsed_s = _CLOCK.monotonic() - self._last_write_s
-        await self._judge.await_repair(self._scope.patience_s - elapsed_s)
+        await self._judge.await_repair(self._scope.patience_s)
         if self._judge.error:
             raise CliError(f"-verify keeps failing ({self._judge.error}), so there is no verdict.")
         self.exploration.damage += self._judge.conclude()

@@ -13,8 +13,10 @@ from nomadpy.faults.chaos.invariant import Invariant
 from nomadpy.faults.chaos.ledger import CommandError, CommandLedger
 from nomadpy.resilience.exploration.attempts import DUPLICATED, LOST, VIOLATED, Attempt, Symptom
 from nomadpy.resilience.exploration.violations import Violations
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
+_CLOCK = SystemClock()
 _POLL_S = 0.5
 _CONCURRENCY = 4
 _CHECKED_IDS = 3
@@ -28,6 +30,7 @@ class Judge:
         self._ledger = ledger
         self._invariant = invariant
         self._attempts: list[Attempt] = []
+        self._observed_s: dict[Attempt, float] = {}
         self._by_id: dict[int, Attempt] = {}
         self._stored = Counter[int]()
         self._ever_stored: set[int] = set()
@@ -56,6 +59,7 @@ class Judge:
         """Check the data after an attempt. Return the shapes that grew in the invariant's output."""
         if attempt not in self._attempts[-1:]:
             self._attempts.append(attempt)
+        self._observed_s[attempt] = _CLOCK.monotonic()
         self._by_id.update(dict.fromkeys(attempt.ids, attempt))
         return await self._check([attempt])
 
@@ -68,14 +72,15 @@ class Judge:
         self._violations.noise.update(shapes)
 
     async def await_repair(self, patience_s: float, *, only_invariant: bool = False) -> bool:
-        """Return whether the problems went away in time."""
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + patience_s
+        """Return whether the problems went away within `patience_s` of the attempts that they are blamed on."""
+        started_s = _CLOCK.monotonic()
         while True:
             suspects = [attempt for attempt in self._attempts if self.symptoms(attempt)]
             if not (self.is_masked if only_invariant else suspects or self.error):
                 return True
-            if loop.time() >= deadline_s:
+            times_s = [self._observed_s[attempt] for attempt in suspects]
+            since_s = max(times_s) if times_s and not only_invariant else started_s
+            if _CLOCK.monotonic() >= since_s + patience_s:
                 return False
             await asyncio.sleep(_POLL_S)
             await self._check(suspects)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from nomadpy.resilience.exploration.attempts import HANG, Attempt, Recording, Symptom, resent
+from nomadpy.resilience.exploration.attempts import HANG, STUCK, Attempt, Recording, Symptom, resent
 from nomadpy.resilience.exploration.calls import Call
 from nomadpy.resilience.exploration.trials import Omission, Trial
 from nomadpy.resilience.exploration.violations import shape_of
@@ -106,10 +106,6 @@ class Exploration:
             omissions.append(Omission(trial.request, subject, (trial.failure,), reason))
         return omissions
 
-    def sightings_of(self, trial: Trial, kind: str) -> int:
-        """Return how many attempts at a trial had a kind of symptom."""
-        return _kinds(attempt.symptoms for attempt in self.tried().get(trial, ()))[kind]
-
     def unconfirmed_trials(
         self, data_symptoms: Callable[[Attempt], list[Symptom]], max_attempts: int
     ) -> list[Trial]:
@@ -170,4 +166,8 @@ class Exploration:
 
 def _kinds(symptom_lists: Iterable[Sequence[Symptom]]) -> Counter[str]:
     """Count the attempts that had each kind of symptom."""
-    return Counter(kind for symptoms in symptom_lists for kind in {s.kind for s in symptoms})
+    kinds = Counter(kind for symptoms in symptom_lists for kind in {s.kind for s in symptoms})
+    if STUCK in kinds:
+        # An attempt waits for a recovery only after another one has not recovered promptly.
+        kinds[STUCK] += 1
+    return kinds

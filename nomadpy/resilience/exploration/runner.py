@@ -35,6 +35,7 @@ from nomadpy.resilience.exploration.relays import Relays
 from nomadpy.resilience.exploration.requests import Request
 from nomadpy.resilience.exploration.trials import KILL, KILL_BEFORE, Trial
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import SECOND
 
 RECORDINGS = 3
 REPEATS = 24
@@ -122,6 +123,7 @@ class Runner:
         if trial.is_repeated and attempt.is_injected:
             attempt.symptoms += filter(None, [storm(attempt.steps, recording.steps)])
             await self._send_many(recording, attempt, ids[1:], first_s)
+            await self._outlast_retries(attempt)
         return attempt
 
     async def find_stuck(
@@ -263,6 +265,14 @@ class Runner:
             each_s = _CLOCK.monotonic() - started_s
         if attempt.trial and attempt.trial.step and attempt.trial.step.is_late:
             await self._await_quiet(self._gap_s(recording), _RETRIES_S + recording.work_s)
+
+    async def _outlast_retries(self, attempt: Attempt) -> None:
+        """Keep failing a call that its caller retries after its own caller gave up, so that the last try fails too."""
+        failed = [step for step in attempt.steps if step.sighting.exchange.failure]
+        if not failed or not attempt.response or failed[0].is_late:
+            return
+        pauses_ns = (b.time_ns - a.time_ns for a, b in itertools.pairwise(failed))
+        await self._await_quiet(2 * max(pauses_ns, default=0) / SECOND, self._timeout_s)
 
     async def _send(
         self, request: Request, attempt: Attempt, request_id: int, timeout_s: float

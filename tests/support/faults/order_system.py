@@ -68,7 +68,9 @@ psycopg2.extensions.set_wait_callback(wait_with_timeout)
 pool = queue.LifoQueue()
 for _ in range(POOL_SIZE):
     pool.put(None)
-jobs = redis.Redis("redis", socket_timeout=1.5, decode_responses=True)
+# Only newer versions of redis-py retry by default.
+no_retries = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
+jobs = redis.Redis("redis", socket_timeout=1.5, decode_responses=True, retry=no_retries)
 
 
 @contextlib.contextmanager
