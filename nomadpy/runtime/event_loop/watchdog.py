@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import queue
 import sys
 import threading
@@ -31,8 +32,12 @@ log = logs.get(__name__)
 STALL_S = 0.05
 ASK_EVERY_S = 0.05
 LOG_EVERY_S = 10.0
+LOG_AT_LEAST_EVERY_S = 900.0
 LONGER = 3
-"""A stall that is this many times longer than the last logged one is logged immediately."""
+"""A stall that is this many times longer than the recently logged ones is logged immediately."""
+SEVERE_CPU_S = 0.5
+SEVERE_S = 2.0
+"""Beyond either, a stall can cost a leader its term, so the interval between warnings stays at LOG_EVERY_S."""
 METRIC = "nomad.runtime.event_loop_stall"
 FRAMES_SHOWN = 8
 UNKNOWN = "unknown: a single call held the GIL"
@@ -44,6 +49,28 @@ _IDLE = ("/threading.py", "/concurrent/futures/thread.py", "/queue.py", *_SELECT
 """The files that contain an idle thread's innermost frame."""
 
 
+class _LogLimit:
+    """Doubles the interval between warnings for as long as stalls continue."""
+
+    def __init__(self, *, is_severe: bool) -> None:
+        self._max_interval_s = LOG_EVERY_S if is_severe else LOG_AT_LEAST_EVERY_S
+        self._interval_s = LOG_EVERY_S
+        self._longest_s = 0.0
+        self._due_s = self._seen_s = -math.inf
+
+    def admits(self, stalled_s: float, now_s: float) -> bool:
+        """Record a stall, and return whether to log it."""
+        if now_s - self._seen_s > self._max_interval_s:
+            self._interval_s, self._longest_s = LOG_EVERY_S, 0.0
+        self._seen_s = now_s
+        if now_s < self._due_s and stalled_s < LONGER * self._longest_s:
+            return False
+        self._due_s = now_s + self._interval_s
+        self._interval_s = min(2 * self._interval_s, self._max_interval_s)
+        self._longest_s = max(self._longest_s, stalled_s)
+        return True
+
+
 class Watchdog:
     """Watches one event loop. Call `start` and `stop` from that loop."""
 
@@ -52,7 +79,7 @@ class Watchdog:
         self._clock = clock
         self._stop_event = threading.Event()
         self._thread: threading.Thread | None = None
-        self._logged: dict[bool, tuple[float, float]] = {}
+        self._limits: dict[tuple[bool, bool], _LogLimit] = {}
         self._not_logged = 0
 
     def start(self) -> None:
@@ -141,9 +168,11 @@ class Watchdog:
         loop.call_soon_threadsafe(self._metrics.observe, METRIC, stalled_ms)
         now_s = self._clock.monotonic()
         # Each kind has its own limit, so that the many stalls of a busy machine do not hide one of ours.
-        was_busy = cpu_s > STALL_S
-        last_s, last_stalled_s = self._logged.get(was_busy, (now_s, 0.0))
-        if now_s - last_s < LOG_EVERY_S and stalled_s < LONGER * last_stalled_s:
+        is_severe = cpu_s > SEVERE_CPU_S or stalled_s > SEVERE_S
+        limit = self._limits.setdefault(
+            (cpu_s > STALL_S, is_severe), _LogLimit(is_severe=is_severe)
+        )
+        if not limit.admits(stalled_s, now_s):
             self._not_logged += 1
             return
         log.warning(
@@ -154,7 +183,7 @@ class Watchdog:
             work=work,
             not_logged=self._not_logged,
         )
-        self._logged[was_busy], self._not_logged = (now_s, stalled_s), 0
+        self._not_logged = 0
 
 
 def _task_name(loop: asyncio.AbstractEventLoop) -> str:

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 import weakref
+from types import SimpleNamespace
 
 import pytest
 
@@ -35,6 +36,22 @@ async def test_a_short_stall_does_not_hide_a_much_longer_one(monkeypatch):
         (100, 0),
         (2400, 1),
     ]
+
+
+async def test_a_busy_machine_logs_few_stalls_but_every_severe_one(monkeypatch):
+    logged, clock = [], SimpleNamespace(monotonic=lambda: now_s)
+    monkeypatch.setattr(watchdog.log, "warning", lambda _message, **facts: logged.append(facts))
+    watching, loop = watchdog.Watchdog(Registry(SystemClock()), clock), asyncio.get_running_loop()
+    for now_s in range(3600):
+        watching._report(loop, 0.06 + now_s % 7 / 20, now_s % 2 / 10, "task", "mild")
+        if now_s % 600 == 0:
+            watching._report(loop, 0.7, 0.6, "task", "severe")
+    works = [record["work"] for record in logged]
+    assert works.count("severe") == 6
+    assert 8 <= works.count("mild") <= 24
+    for now_s in (7200, 7211):  # noqa: B007 - the clock reads it
+        watching._report(loop, 0.06, 0, "task", "later")
+    assert [record["work"] for record in logged[-2:]] == ["later"] * 2
 
 
 @pytest.mark.real_time
