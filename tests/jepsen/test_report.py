@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import itertools
+import re
 import socket
 import threading
 from collections.abc import Iterator
@@ -23,7 +25,7 @@ from nomadpy.faults.checkers.cluster.performance import failures
 from nomadpy.faults.checkers.register import check_register
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import OBSERVER, Op
-from nomadpy.faults.reports.charts import Axis, fault_lanes
+from nomadpy.faults.reports.charts import LEFT, MAX_SHAPES, RIGHT, WIDTH, Axis, fault_lanes
 from tests.support.faults.histories import MS, call, event, history, read, write
 
 
@@ -247,3 +249,16 @@ def _closed(address: tuple[str, int]) -> bool:
             return connection.recv(1) == b""
         except ConnectionError:
             return True
+
+
+def test_each_busy_worker_has_a_row_without_gaps():
+    # The workers take turns without overlapping, and there are twice as many operations as shapes.
+    ops = history(*(read(n % 4, 10 * n, 10 * n + 2, 1, "a") for n in range(2 * MAX_SHAPES)))
+    rows = {}
+    for x, y in re.findall(r"<rect x=(\S+) y=(\S+)", charts.operations(ops.calls(), Axis(ops), [])):
+        rows.setdefault(y, []).append(float(x))
+    assert len(rows) == 4
+    assert sum(map(len, rows.values())) <= MAX_SHAPES
+    for positions in rows.values():
+        edges = [LEFT, *sorted(positions), WIDTH - RIGHT]
+        assert max(after - before for before, after in itertools.pairwise(edges)) < 2

@@ -150,36 +150,45 @@ def _line_segments(
 
 def operations(calls: Sequence[Call], axis: Axis, results: Sequence[Result]) -> str:
     """Chart one row per process and one bar per operation."""
-    # Processes that never overlap share a row, because a client gets a new number after an unknown outcome.
-    rows: list[int] = []
-    row_of: dict[int, int] = {}
+    row_of = _worker_rows(calls)
+    rows = len(set(row_of.values()))
     shapes = []
     decisive = {time_ns for r in results if r.valid is False for time_ns in r.moments}
-    stride = max(1, math.ceil(sum(c.done.type == "ok" for c in calls) / MAX_SHAPES))
-    for number, call in enumerate(calls):
-        process = call.invoke.process
-        row = row_of.get(process)
-        if row is None:
-            free = (i for i, until in enumerate(rows) if until < call.start_ns)
-            row = next(free, len(rows))
-            if row == len(rows):
-                rows.append(0)
-            row_of[process] = row
-        rows[row] = call.done.time
-        if call.done.type == "ok" and number % stride and call.start_ns not in decisive:
-            continue
+    # Sampling each row by time leaves a gap only where its worker was idle.
+    is_crowded = sum(call.done.type == "ok" for call in calls) > MAX_SHAPES
+    spacing_ns = (axis.end_ns - axis.start_ns) * rows // MAX_SHAPES if is_crowded else 0
+    next_due_ns = [0] * rows
+    for call in calls:
+        row = row_of[call.invoke.process]
+        if call.done.type == "ok" and call.start_ns not in decisive:
+            if call.start_ns < next_due_ns[row] and call.done.time - call.start_ns < spacing_ns:
+                continue
+            next_due_ns[row] = call.start_ns + spacing_ns
         y = 4 + row * 11
         kind = f"{call.outcome} cause" if call.start_ns in decisive else call.outcome
         shapes.append(axis.bar(call.start_ns, call.done.time, y, 8, kind, call.describe()))
     # Unknown outcomes are few and matter most: they are drawn over the others.
     shapes.sort(key=lambda shape: "class='info'" in shape)
-    height = 8 + 11 * max(1, len(rows))
+    height = 8 + 11 * max(1, rows)
     shapes += _violation_markers(axis, height, results)
-    shapes += [label(12 + row * 11, f"{row}") for row in range(len(rows))]
-    note = f" One in every {stride} successful operations is shown." if stride > 1 else ""
+    shapes += [label(12 + row * 11, f"{row}") for row in range(rows)]
+    note = " Only a sample of the successful operations is shown." if is_crowded else ""
     text = f"<p>Each row is one worker.{note}</p>"
     marks = [*TYPES, ("fault", "fault"), ("offence", "violation")]
     return key(marks) + text + axis.svg(height, shapes)
+
+
+def _worker_rows(calls: Sequence[Call]) -> dict[int, int]:
+    """Return each process's row. Processes that never overlap share one, because a client gets a new number after an unknown outcome."""
+    last_ns = {call.invoke.process: call.done.time for call in calls}
+    taken_until_ns: dict[int, int] = {}
+    row_of: dict[int, int] = {}
+    for call in calls:
+        if (process := call.invoke.process) not in row_of:
+            free = (row for row, until_ns in taken_until_ns.items() if until_ns < call.start_ns)
+            row_of[process] = next(free, len(taken_until_ns))
+            taken_until_ns[row_of[process]] = last_ns[process]
+    return row_of
 
 
 def _violation_markers(axis: Axis, height: float, results: Sequence[Result]) -> list[str]:

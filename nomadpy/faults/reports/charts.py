@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
 
@@ -157,7 +158,11 @@ def latency(
     """Chart operation latencies on a logarithmic axis. is_write: optionally identifies writes, which are drawn as squares."""
     stride = max(1, math.ceil(len(calls) / MAX_SHAPES))
     shapes = _decades()
-    for number, call in enumerate(calls):
+    # A single count would skip some kinds of operation altogether when they take turns.
+    counts = Counter[str]()
+    for call in calls:
+        number = counts[call.invoke.f]
+        counts[call.invoke.f] += 1
         if call.done.type == "ok" and number % stride:
             continue
         x, y = axis.x(call.start_ns), _log_y((call.done.time - call.start_ns) / 1e6)
