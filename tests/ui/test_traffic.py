@@ -1,11 +1,13 @@
 """One command and one page name a broken and a slow endpoint behind a project's own proxy."""
 
 import json
+import re
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from tests.support.compose_site import App, compose_site, service
+from tests.support.ui.accessibility import check_appearance
 from tests.support.ui.chromium import launch
 from tests.support.waiting import wait
 
@@ -23,6 +25,18 @@ chmod +x cgi-bin/app && exec httpd -f -p 8000
 """
 BROKEN = "GET /cgi-bin/app/:id/export"
 SLOW = "GET /cgi-bin/app/report"
+FAILURE = (
+    "Job notes-web failed: 12 of 12 requests to https://notes.example.test/ returned status 500, "
+    "but none did before the release. The cluster returned notes-web to release 1."
+)
+
+
+def add_failed_release(route):
+    response = route.fetch()
+    body = response.json()
+    if isinstance(body, dict) and (releases := body.get("Releases")):
+        releases.insert(0, releases[0] | {"Release": 3, "Status": "failed", "Details": [FAILURE]})
+    route.fulfill(response=response, json=body)
 
 
 def test_the_command_the_page_and_the_alert_lead_to_the_cause(tmp_path):
@@ -59,5 +73,24 @@ def test_the_command_the_page_and_the_alert_lead_to_the_cause(tmp_path):
         expect(alert).to_contain_text("after release 1")
         expect(page.get_by_role("link", name=SLOW).first).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        services = page.get_by_label("Table of services")
+        expect(services).to_contain_text("Failing requests enter here. The cause may be in web.")
+        expect(services).not_to_contain_text(re.compile("healthy|degraded"))
+
+        app.write("start", f"{SERVER}\n")
+        app.cli("up", "-ignore-requests")
+        wait(visit, "the job to be degraded", seconds=180)
+        expect(services).to_contain_text(
+            "Requests through proxy fail, and this service changed last"
+        )
+        page.route("**/ui/api/**", add_failed_release)
+        page.set_viewport_size({"width": 1280, "height": 800})
+        page.reload()
+        releases = page.get_by_label("Table of releases")
+        expect(releases).to_contain_text(FAILURE)
+        changes = releases.get_by_role("columnheader", name="Changes")
+        assert changes.bounding_box()["width"] > releases.bounding_box()["width"] / 2
+        check_appearance(page, "application-behind-a-proxy")
+
         page.get_by_role("link", name=BROKEN).first.click()
         expect(page.get_by_text("GET /cgi-bin/app/2/export").first).to_be_visible()

@@ -35,6 +35,7 @@ export interface JobHealth {
   Running: number;
   Desired: number;
   Reason: string;
+  ReasonCode?: string;
   Since: number;
   AllocID: string;
   Task: string;

@@ -1,8 +1,9 @@
 /** An application's status, last change and data, then its services and releases, with rollback. Tabs have its logs, shell and settings. */
 import { useEffect } from "preact/hooks";
-import { put } from "../../api/client.ts";
+import { put, withQuery } from "../../api/client.ts";
 import { useDatabases } from "../../api/databases.ts";
 import { usePolled } from "../../api/every.ts";
+import { useLive } from "../../api/live.ts";
 import { operation, type Printed } from "../../api/operations.ts";
 import type { JobStub } from "../../api/types.ts";
 import { applicationHealth, databasesOf } from "../../application-health.ts";
@@ -22,12 +23,14 @@ import { stateOf } from "../../health.ts";
 import { splitNamespace } from "../../match.ts";
 import { applicationLink, BASE, jobLink, type PageProps } from "../../router.ts";
 import { namespaceOr } from "../../session.ts";
+import type { Graph } from "../dependencies/layers.ts";
 import { changedSince } from "./changes.ts";
 import { DataBox } from "./data.tsx";
 import { Requests } from "./requests.tsx";
 import { ServiceActions, serviceName, ServiceTab } from "./services.tsx";
 import { Settings } from "./settings.tsx";
 import { StatusBox } from "./status.tsx";
+import { failsRequests, type Suspects, suspectsOf } from "./suspects.ts";
 import { TrafficBox } from "./traffic-box.tsx";
 
 interface Release {
@@ -44,11 +47,38 @@ interface Release {
   Images?: { Service: string; Change: string }[];
 }
 
-function ReleaseResult({ release }: { release: Release }) {
+function ReleaseChanges({ release }: { release: Release }) {
   return (
     <>
-      <Status status={release.Status} />
-      {release.Details.length > 0 && <div class="hint wrap">{release.Details.join(" ")}</div>}
+      <Status status={release.Status} /> <span class="wrap">{sentence(release.Description)}</span>
+      {release.Details.length > 0 && <div class="wrap">{release.Details.join(" ")}</div>}
+      {release.Commit && <div class="hint wrap"><code>{release.Commit}</code> {release.Subject}</div>}
+      {release.Author && <div class="hint wrap">By {release.Author}</div>}
+      <ImageChanges release={release} />
+    </>
+  );
+}
+
+/** Neither the service at which failing requests enter nor one behind it is known to be the cause, or to work. */
+function ServiceHealth({ stack, job, suspects }: { stack: string; job: JobStub; suspects: Suspects[] }) {
+  const own = suspects.find(({ entry }) => entry.ID === job.ID);
+  const front = suspects.find(({ behind }) => behind.some(({ ID }) => ID === job.ID));
+  if (own) {
+    return (
+      <>
+        <Status status="running" tone="unknown" />
+        <div class="hint wrap">Failing requests enter here. The cause may be in {own.behind.map(({ ID }) => serviceName(stack, ID)).join(" or ")}.</div>
+      </>
+    );
+  }
+  if (!front) return <>{HEALTH.cell(job)}</>;
+  const hasChanged = front.changed?.ID === job.ID;
+  return (
+    <>
+      <Status status={hasChanged ? "suspect" : "running"} tone={hasChanged ? "warning" : "unknown"} />
+      <div class="hint wrap">
+        Requests through {serviceName(stack, front.entry.ID)} fail, and {hasChanged ? "this service changed last" : "they may reach this service"}.
+      </div>
     </>
   );
 }
@@ -110,6 +140,8 @@ export default function Application({ params }: PageProps) {
   useEffect(live.reload, [jobs?.map((job) => `${job.SubmitTime} ${stateOf(job)}`).join()]);
   const databases = useDatabases(namespace);
   const health = jobs && (databases.data || databases.error) ? applicationHealth(jobs, databases.data) : undefined;
+  const graph = useLive<Graph>(jobs?.some(failsRequests) ? withQuery("/v1/jobs/graph", { namespace }) : null, []);
+  const suspects = suspectsOf(jobs ?? [], graph.data?.Edges ?? []);
   const target = live.data?.RollbackTarget;
   const serviceOf = (job: JobStub) => live.data?.Services.find((service) => service.Job === job.ID);
   const rollBack = (release: number, primary = false) => {
@@ -160,6 +192,8 @@ export default function Application({ params }: PageProps) {
               namespace={namespace}
               jobIds={jobs.map((job) => job.ID)}
               health={health}
+              stack={name}
+              suspects={suspects}
               error={all.error?.message ?? databases.error}
               urls={live.data?.Services.flatMap((service) => service.URLs) ?? []}
             />
@@ -189,7 +223,7 @@ export default function Application({ params }: PageProps) {
                       </>
                     ),
                   },
-                  all.error ? UNKNOWN_HEALTH : HEALTH,
+                  all.error ? UNKNOWN_HEALTH : { ...HEALTH, cell: (job) => <ServiceHealth stack={name} job={job} suspects={suspects} /> },
                   { title: "Release", cell: (job) => serviceOf(job)?.Release, minor: true, right: true },
                   actions((job) => <ServiceActions stack={name} job={job} />),
                 ]}
@@ -202,19 +236,7 @@ export default function Application({ params }: PageProps) {
                 rowKey={(release) => String(release.Release)}
                 columns={[
                   { title: "Release", cell: (release) => <b>{release.Release}</b> },
-                  { title: "Status", cell: (release) => <ReleaseResult release={release} /> },
-                  {
-                    title: "Changes",
-                    cell: (release) => (
-                      <>
-                        <span class="wrap">{sentence(release.Description)}</span>
-                        {release.Commit && <div class="hint wrap"><code>{release.Commit}</code> {release.Subject}</div>}
-                        {release.Author && <div class="hint wrap">By {release.Author}</div>}
-                        <ImageChanges release={release} />
-                      </>
-                    ),
-                    minor: true,
-                  },
+                  { title: "Changes", cell: (release) => <ReleaseChanges release={release} /> },
                   { title: "Submitted", cell: (release) => <Time ns={release.SubmitTime} />, minor: true },
                   actions(({ Release: number }) => (number === stack.Current.at(-1) ? <span class="tag">current</span> : !stack.Current.includes(number) && rollBack(number))),
                 ]}

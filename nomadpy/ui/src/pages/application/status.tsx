@@ -8,9 +8,11 @@ import { MissingNodes } from "../../components/missing-nodes.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { percent, sentence } from "../../format.ts";
-import { BASE, databaseLink, jobLink } from "../../router.ts";
+import { applicationLink, BASE, databaseLink, jobLink } from "../../router.ts";
 import { toneOf } from "../../status.ts";
 import { type Alert, alertState } from "../alerts/alert.ts";
+import { serviceName } from "./services.tsx";
+import type { Suspects } from "./suspects.ts";
 import { useTraffic } from "./traffic-box.tsx";
 import { alertsAbout, rate, ratesOf, type Traffic } from "./traffic.ts";
 
@@ -22,6 +24,7 @@ interface Route {
 }
 
 interface Props {
+  stack: string;
   namespace: string;
   jobIds: string[];
   /** Undefined while loading. */
@@ -29,9 +32,10 @@ interface Props {
   /** Why the health is unknown, or "". */
   error: string;
   urls: string[];
+  suspects: Suspects[];
 }
 
-export function StatusBox({ namespace, jobIds, health, error, urls }: Props) {
+export function StatusBox({ stack, namespace, jobIds, health, error, urls, suspects }: Props) {
   const live = usePolled<Route[] | null>(withQuery("/v1/ingress/routes", { namespace }));
   const routes = (live.data ?? []).filter((route) => route.Jobs?.some((id) => jobIds.includes(id)));
   const traffic = useTraffic(namespace, jobIds, "1m");
@@ -44,13 +48,23 @@ export function StatusBox({ namespace, jobIds, health, error, urls }: Props) {
   // Job health follows the alert, which waits for a minute.
   const onlyRequestsFail = health?.state === "healthy" && traffic.data && ratesOf(traffic.data).isFailing;
   // Show each problem once: failing requests as their alert, and an unhealthy job as its current reason.
-  const problems = health?.problems.filter(({ reason }) => !reason || !alerts.some((alert) => alert.Kind === "ingress-errors" && alert.Cause.startsWith(reason)));
+  const problems = health?.problems
+    .filter(({ name }) => !suspects.some(({ entry }) => entry.ID === name))
+    .filter(({ reason }) => !reason || !alerts.some((alert) => alert.Kind === "ingress-errors" && alert.Cause.startsWith(reason)));
+  const onlyEntriesFail = suspects.length > 0 && health?.problems.length === suspects.length;
+  const summary = onlyRequestsFail || onlyEntriesFail ? "Its services are running, but requests failed in the last minute." : health?.counts;
   return (
     <Box title="Status" tools={health && <Status status={error ? "unknown" : onlyRequestsFail ? "degraded" : health.state} />}>
       <div class="stacked">
-        {error ? <p class="bad">Could not check its health: {error}</p> : <p>{onlyRequestsFail ? "Its services are running, but requests failed in the last minute." : health?.counts}</p>}
+        {error ? <p class="bad">Could not check its health: {error}</p> : <p>{summary}</p>}
         {allAlerts.error && <p class="bad">Could not check its alerts: {sentence(allAlerts.error.message)}</p>}
         {alerts.filter((alert) => alert.Kind !== "job-unhealthy").map((alert) => <AlertNotice key={alert.ID} alert={alert} />)}
+        {suspects.map(({ entry, behind, changed }) => (
+          <p key={entry.ID} class="wrap">
+            The requests enter at {serviceName(stack, entry.ID)}, but the cause may be in {behind.map(({ ID }) => serviceName(stack, ID)).join(" or ")}.{" "}
+            {changed && <a href={`${applicationLink(stack, namespace)}/logs?service=${encodeURIComponent(changed.ID)}`}>Read the logs of {serviceName(stack, changed.ID)}, which changed last.</a>}
+          </p>
+        ))}
         {problems?.map(({ name, isDatabase, state, reason }) => (
           <p key={name} class="notice">
             <Mark tone={state === "stopped" ? "warning" : toneOf(state)} />
