@@ -7,7 +7,10 @@ from typing import Literal, Self
 
 from nomadpy.runtime.printable import printable
 
-Kind = Literal["info", "warning", "image", "namespace", "volume", "variable", "job", "database"]
+Kind = Literal[
+    "info", "step", "warning", "image", "namespace", "volume", "variable", "job", "database"
+]
+"""A `step` says what an operation is doing, so a display may replace it with the next one."""
 
 
 class ProgressEvent(str):

@@ -16,7 +16,9 @@ def enable_acme(client: Client, email: str) -> None:
     """Have the ingress get its certificates from an ACME CA."""
     settings = {"acme.accept_terms": "true", "acme.email": email}
     client.put("/v1/cluster/settings", {"Set": settings}, doing="enabling ACME")
-    client.report(f"The ingress gets its certificates with ACME, with {email} as the contact.")
+    client.report(
+        f"The ingress gets its certificates with ACME, with {email} as the contact.", "step"
+    )
 
 
 def report_network(client: Client, node_ids: Collection[str] | None, timeout_s: float) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 
 from nomadpy.api_client.errors import CliError
@@ -33,6 +33,14 @@ class Progress:
         """Return the receiver of an installation step's many lines."""
         return contextlib.nullcontext(report)
 
+    def stage(self, _host: str, text: str, report: Report, *, is_done: bool = False) -> None:  # noqa: ARG002
+        """Show what a host's setup is doing, or its result."""
+        report(text)
+
+    def prompting(self) -> AbstractContextManager[None]:
+        """Return the context for a block in which ssh or sudo may prompt."""
+        return contextlib.nullcontext()
+
     def approves(self, _question: str) -> bool:
         """Whether to continue with a step that differs from the confirmed plan."""
         return False
@@ -40,6 +48,12 @@ class Progress:
     def accepts(self, _offer: str) -> bool:
         """Whether to make an optional change. Confirming a plan in advance is not consent to this."""
         return False
+
+    def accepts_changes(self, changes: Sequence[str], offer: str, answer: bool | None) -> bool:
+        """Like `accepts`, for changes that are shown first. answer: one that was given in advance."""
+        for change in changes:
+            self.report(change)
+        return self.accepts(offer) if answer is None else answer
 
     def sudo_password(self, destination: str) -> str:
         """Return the password for a host. Raises CliError."""

@@ -26,8 +26,10 @@ import msgspec
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import Login, ssh_configuration
 from nomadpy.provisioning import host
+from nomadpy.provisioning.host.process import Detail
 from nomadpy.provisioning.progress import LOGGED
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.printable import size
 from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 
 _OPTIONS = (
@@ -43,6 +45,7 @@ _PROBE_TIMEOUT_S = 8
 """Linux sends at least four SYN packets in this time."""
 _RECONNECT_DELAYS_S = (1, 5, 15)
 _MAX_LINE_BYTES = 1 << 20
+_CHUNK_BYTES = 256 << 10
 _READY, _PASSWORD = "nomadpy-is-ready", "nomadpy-needs-password"
 _DESTINATION = re.compile(
     r"(?:ssh://)?(?:(?P<user>\w[\w.@+\\-]{0,127})@)?"
@@ -103,14 +106,21 @@ class Session:
         self._is_closed = False
 
     def report(self, text: str) -> None:
-        """Print progress under this host's name."""
+        """Print progress under this host's name, except for that of transfers."""
+        if isinstance(text, Detail) and text.fraction is not None:
+            return
         for line in text.splitlines():
             self._output(f"[{self.destination}] {line}")
+
+    def prompting(self) -> contextlib.AbstractContextManager[None]:
+        """Return the context for a block in which ssh or sudo may prompt."""
+        return contextlib.nullcontext()
 
     def log_in(self) -> None:
         """Open the connection now, with any prompts that it needs. Raises CliError."""
         if self._process is None:
-            self._connect()
+            with self.prompting():
+                self._connect()
 
     def call(self, operation: str, **arguments: object) -> Any:
         """Run an operation once and return its result. Raises CliError, with `unreachable` set if the outcome is unknown."""
@@ -159,8 +169,10 @@ class Session:
     def _exchange(self, request: object) -> Any:
         if self._is_closed:
             raise CliError(f"The connection to {self.destination} is closed.")
-        process = self._process or self._connect()
-        _write(process, json.dumps(request, default=msgspec.to_builtins))
+        if (process := self._process) is None:
+            with self.prompting():
+                process = self._connect()
+        _write(process, json.dumps(request, default=msgspec.to_builtins), self.report)
         while True:
             line = self._read(process)
             try:
@@ -170,6 +182,8 @@ class Session:
             match message:
                 case {"progress": str(text)}:
                     self.report(text)
+                case {"detail": str(text), "fraction": None | float() as fraction}:
+                    self.report(Detail(text, fraction))
                 case {"result": result}:
                     return result
                 case {"error": text}:
@@ -242,10 +256,17 @@ class Session:
         )
 
 
-def _write(process: subprocess.Popen[bytes], line: str) -> None:
+def _write(
+    process: subprocess.Popen[bytes], line: str, report: Callable[[str], None] | None = None
+) -> None:
+    """report: gets the progress of a long line."""
     assert process.stdin is not None
+    data = f"{line}\n".encode()
     with contextlib.suppress(BrokenPipeError):  # The next read reports why ssh exited.
-        process.stdin.write(f"{line}\n".encode())
+        for offset in range(0, len(data), _CHUNK_BYTES):
+            if report and offset:
+                report(Detail(f"Sent {size(offset)} of {size(len(data))}", offset / len(data)))
+            process.stdin.write(data[offset : offset + _CHUNK_BYTES])
         process.stdin.flush()
 
 

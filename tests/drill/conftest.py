@@ -73,7 +73,7 @@ class Site:
         self.close()
         site = default_site(self._temporary.mktemp("journals"), record=_default_results.append)
         self.cluster = self._hosts.enter_context(site)
-        self.cluster.deploy()
+        self.cluster.deploy(on_terminal=True)
         return self.cluster
 
     def build_production(self):

@@ -20,6 +20,8 @@ from tests.support.waiting import wait
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 NAMES = ["h1", "h2", "h3"]
+LAB_WARNING = re.compile("WireGuard|Until it does|not synchronized|reserved for examples|no manual")
+"""A lab has no time server and no public name, and shares a kernel that may lack WireGuard."""
 
 
 def cut_until_down(site, host):
@@ -31,6 +33,25 @@ def cut_until_down(site, host):
 
     wait(is_down, f"the laptop to report {host.name} as down")
     host.power_on()
+
+
+@pytest.mark.core
+def test_setup_and_the_first_deployment_leave_under_40_lines_and_are_never_silent(default):
+    shown = "\n".join(terminal.screen.text for terminal in default.terminals)
+    silence_s = max(terminal.longest_silence_s for terminal in default.terminals)
+    total = len(shown.splitlines())
+    warnings = [
+        message.splitlines()
+        for message in re.split(r"\n(?! )", shown)
+        if LAB_WARNING.search(" ".join(message.split()))
+    ]
+    # The URL has a line of its own above its warnings.
+    about_the_lab = sum(not line.startswith("! web") for lines in warnings for line in lines)
+    print(f"{total} lines, {about_the_lab} about the lab, and silent for up to {silence_s:.1f}s")
+    assert total - about_the_lab < 40, shown
+    assert about_the_lab < 30, shown
+    assert silence_s < 10
+    assert not re.search("evaluation|allocation|canar|differs:", shown, re.IGNORECASE)
 
 
 @pytest.mark.core

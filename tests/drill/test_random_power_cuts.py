@@ -142,7 +142,7 @@ def test_setup_and_the_first_deployment_survive_power_cuts(tmp_path):
             (cutter.created, "/var/lib/nomadpy/server", 0.5),
             (cutter.printed, "Checking the host", 3),
         ):
-            cutter.cut("setup", site.init_command, milestone(argument), within_s)
+            cutter.cut("setup", f"{site.init_command} -verbose", milestone(argument), within_s)
         cutter.cut("setup", site.init_command)
         wait(site.has_every_host, "the host to return")
         assert_packages_are_intact(cutter.host)

@@ -100,6 +100,10 @@ def choose(word: str, line: list[str], nomad: Command) -> Command:
     if word == "stop":
         return nomad._replace(function=functools.partial(_stop, nomad))
     shortcut = _SHARED[word]
+    if line in (["-h"], ["-help"], ["--help"]):
+        return shortcut._replace(
+            help=f"{shortcut.help}\n\nFor Nomad's `{word}`, see `nomadpy {nomad.name} -help`."
+        )
     for command in (shortcut, nomad):
         try:
             call = command.parse(line)

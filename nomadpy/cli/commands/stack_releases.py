@@ -10,7 +10,7 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import age, each_line, say, section, table, warn
-from nomadpy.cli.progress.stack_screen import wrapped
+from nomadpy.cli.progress.display import wrapped
 from nomadpy.cli.progress.stacks import (
     conclude,
     follow_stack,

@@ -24,8 +24,10 @@ from nomadpy.cli.progress.stacks import (
     follow_stack,
     show_dry_run,
     show_plan,
-    show_protection,
-    show_urls,
+    show_preparation,
+    show_step,
+    show_success,
+    showing_deployment,
     with_stack_screen,
 )
 from nomadpy.local.application import application_files
@@ -141,6 +143,7 @@ def up(call: Call) -> int:
     _reject_detached_monitor(call)
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
+    show_preparation(call, sources.build_host)
     restores = options.on("restore") or "restore-from" in options.given
     if options.on("dry-run"):
         if restores or options.given.keys() & {"preview", "ttl"}:
@@ -150,7 +153,7 @@ def up(call: Call) -> int:
     if "preview" in options.given:
         if restores:
             raise UsageError("A preview's volumes cannot be restored")
-        return deploy_preview(
+        return _deploy_preview(
             call, sources, branch, parse_duration(options.text("ttl", "72h")) or 0
         )
     if "ttl" in options.given:
@@ -184,6 +187,7 @@ def up(call: Call) -> int:
 def redeploy(call: Call) -> int:
     """Deploy a stack's saved project again."""
     _reject_detached_monitor(call)
+    show_preparation(call)
     is_dry_run = call.options.on("dry-run")
     with deploy_lock(call) as lock:
         for plan in plan_redeploy(
@@ -201,6 +205,12 @@ def redeploy(call: Call) -> int:
 
 def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> int:
     """Deploy a branch's preview, show its progress, and return the exit code."""
+    with showing_deployment(call):
+        show_preparation(call, sources.build_host)
+        return _deploy_preview(call, sources, branch, ttl_ns)
+
+
+def _deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> int:
     single_namespace(call)
     name = previews.preview_stack(sources, branch)
     previews.require_compose(sources.paths)
@@ -218,20 +228,20 @@ def _deploy(call: Call, plan: StackPlan) -> int:
     plan = dataclasses.replace(plan, scope=scope)
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
     show_plan(call, plan)
+    show_step(call, "Submitting the release")
     applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
     if call.options.on("monitor") and deployer.release is None:
         call.client.warn(
             "-monitor has no effect, because the servers cannot take this release. Finalize their upgrade."
         )
-    is_brief = not (call.options.on("verbose") or plan.changes_jobs)
     # A job also looks unchanged if the servers ignored the edit, and only their warning says so.
     applied.report_warnings(call.client.warn)
     status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
     hint = format_command(
-        call.client.settings, "stack ps", [stack.name], namespace=plan.state.namespace
+        call.client.settings, "stack services", [stack.name], namespace=plan.state.namespace
     )
     if status := conclude(call, deployer, status):
-        advice = f"To list its allocations, run: {hint}"
+        advice = f"To list its services, run: {hint}"
         if deployer.release and deployer.release.failure and status == 1:
             logs = format_command(
                 call.client.settings, "stack logs", [stack.name], namespace=plan.state.namespace
@@ -240,11 +250,7 @@ def _deploy(call: Call, plan: StackPlan) -> int:
         label = f" release {deployer.number}" if deployer.number else ""
         call.client.warn(f'\nStack "{stack.name}" did not deploy{label}. {advice}')
         return status
-    say(f'\nStack "{stack.name}" is {"submitted" if call.options.on("detach") else "up"}.')
-    show_urls(call, plan)
-    if not is_brief:
-        say(f"To list its allocations, run: {hint}")
-    show_protection(call, plan, is_brief=is_brief)
+    show_success(call, plan)
     return 0
 
 

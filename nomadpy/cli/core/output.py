@@ -30,7 +30,8 @@ ZERO_TIME = "0001-01-01T00:00:00Z"
 
 def say(text: str = "") -> None:
     """Print to stdout and flush, because the reader may be a pipe."""
-    print(_encodable(text, sys.stdout), flush=True)
+    # One write keeps another thread's line from landing before the newline.
+    print(_encodable(text, sys.stdout) + "\n", end="", flush=True)
 
 
 def warn(text: str) -> None:
@@ -172,7 +173,8 @@ def _cell(value: object) -> str:
 def _encodable(text: str, stream: TextIO) -> str:
     """Escape characters that the stream cannot encode, using escapes that are also valid in JSON."""
     text = printable(text)
-    encoding = stream.encoding or "utf-8"
+    # A live display replaces the stream with a proxy that has no encoding.
+    encoding = getattr(stream, "rich_proxied_file", stream).encoding or "utf-8"
     try:
         text.encode(encoding)
     except UnicodeEncodeError:

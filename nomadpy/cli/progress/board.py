@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import threading
+from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
-from rich.console import Console, RenderableType
+from rich.console import Console, Group, RenderableType
 from rich.live import Live
 from rich.progress_bar import ProgressBar
 from rich.spinner import Spinner
 from rich.table import Table
 from rich.text import Text
 
+from nomadpy.cli.progress.display import State
 from nomadpy.cli.progress.rollout import clock_text
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
-State = Literal["busy", "good", "warning", "bad"]
 _MARKS = {"good": ("✓", "+", "green"), "warning": ("!", "!", "yellow"), "bad": ("✗", "x", "red")}
 _CLOCK = SystemClock()
 
@@ -31,7 +33,7 @@ class _Row(NamedTuple):
 
 
 class Board:
-    """Appears with its first row. Until `close`, whatever the program prints goes above it. Thread-safe."""
+    """A `Display` that appears with its first row or step. Until `close`, whatever the program prints goes above it. Thread-safe."""
 
     def __init__(self, *, color: bool) -> None:
         # Soft wrapping keeps a suggested command on one line, so that it can be copied.
@@ -47,6 +49,8 @@ class Board:
         self._is_ascii = self._console.options.ascii_only
         self._spinner = Spinner("line" if self._is_ascii else "dots", style="cyan")
         self._rows: dict[str, _Row] = {}
+        self._step: _Row | None = None
+        self._pauses = 0
         self._live: Live | None = None
         self._lock = threading.Lock()
 
@@ -60,32 +64,70 @@ class Board:
             ended_s = None if state == "busy" else old.ended_s or now_s
             # The drawing thread reads the rows without the lock.
             self._rows = self._rows | {name: _Row(text, state, fraction, old.began_s, ended_s)}
-            if self._live is None:
-                self._live = Live(
-                    console=self._console,
-                    get_renderable=self._render,
-                    transient=True,
-                    redirect_stderr=sys.stderr.isatty(),
-                )
-                self._live.start()
-                # A killed command could not restore a hidden cursor.
-                self._console.show_cursor()
+            self._start()
+
+    def show_step(self, text: str) -> None:
+        """Set the last line, which appears while no row is busy and is erased in the end."""
+        with self._lock:
+            self._step = _Row(text, "busy", None, _CLOCK.monotonic(), None)
+            self._start()
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Erase the display during a block that may prompt."""
+        with self._lock:
+            self._pauses += 1
+            self._erase()
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._pauses -= 1
+                self._start()
+
+    def clear(self) -> None:
+        """Remove the rows."""
+        with self._lock:
+            self._rows = {}
 
     def close(self) -> None:
         """Leave the rows on the screen. A later update starts a new display."""
         with self._lock:
-            if self._live is not None:
-                rows, self._rows = self._rows, {}
-                self._live.stop()
-                self._live = None
-                self._console.print(self._table(list(rows.items()), Text("-")), soft_wrap=False)
+            rows = list(self._rows.items())
+            self._rows, self._step = {}, None
+            self._erase()
+            if rows:
+                self._console.print(self._table(rows, Text("-")), soft_wrap=False)
 
     def print(self, text: str, state: State) -> None:
         """Print a permanent line with a mark."""
         self._console.print(Text.assemble(self._mark(state), " ", self._text(text)))
 
-    def _render(self) -> Table:
-        rows, room = list(self._rows.items()), max(1, self._console.height - 2)
+    def _start(self) -> None:
+        if self._live is None and (self._rows or self._step) and not self._pauses:
+            self._live = Live(
+                console=self._console,
+                get_renderable=self._render,
+                transient=True,
+                redirect_stderr=sys.stderr.isatty(),
+            )
+            self._live.start()
+            # A killed command could not restore a hidden cursor.
+            self._console.show_cursor()
+
+    def _erase(self) -> None:
+        if self._live is not None:
+            self._live.stop()
+            self._live = None
+
+    def _render(self) -> RenderableType:
+        rows, step = list(self._rows.items()), self._step
+        if step is None or any(row.state == "busy" for _, row in rows):
+            return self._fitted(rows)
+        return Group(self._fitted(rows), self._table([("", step)], self._spinner))
+
+    def _fitted(self, rows: list[tuple[str, _Row]]) -> Table:
+        room = max(1, self._console.height - 3)
         if len(rows) <= room:
             return self._table(rows, self._spinner)
         # Lines that scroll off the screen cannot be redrawn.

@@ -131,16 +131,7 @@ class Follower:
         )
         if failed_groups:
             self._close()
-            say(each_line(failures(self._client, failed_groups, "    ")))
-            for text in advice(self._client, last["JobID"], {"namespace": last["Namespace"]}):
-                self._event(f"Suggested fix: {text}", keep=True)
-            if blocked := last.get("BlockedEval"):
-                self._event(
-                    f'Evaluation "{self._short(blocked)}" waiting for additional capacity to place remainder',
-                    keep=True,
-                )
-            if self._job:
-                self._event(f"For details, run: {self._for_job('job explain')}", keep=True)
+            self._report_unplaced(last)
             return NOT_PLACED
         if last["Status"] != "complete":
             self._close()
@@ -150,13 +141,29 @@ class Follower:
         if last.get("WaitsFor"):
             self._close()
             self._event("Placement is waiting for:", keep=True)
-            say(each_line(waits(last["WaitsFor"], "      ")))
+            self._print(each_line(waits(last["WaitsFor"], "      ")))
         if self._deployment:
             return self._follow_deployment(self._deployment)
         if self._view is not None:
             self._close()
             say(self._view.evaluated(last))
         return 0
+
+    def _report_unplaced(self, evaluation: dict[str, Any]) -> None:
+        self._print(each_line(failures(self._client, evaluation["FailedTGAllocs"], "    ")))
+        query = {"namespace": evaluation["Namespace"]}
+        for text in advice(self._client, evaluation["JobID"], query):
+            self._event(f"Suggested fix: {text}", keep=True)
+        if blocked := evaluation.get("BlockedEval"):
+            self._event(
+                f'Evaluation "{self._short(blocked)}" waiting for additional capacity to place remainder',
+                keep=True,
+            )
+        if self._job:
+            self._event(f"For details, run: {self._for_job('job explain')}", keep=True)
+
+    def _report_progress(self, deployment: dict[str, Any]) -> None:
+        self._event(_progress(deployment))
 
     def _follow_deployment(self, identity: str) -> int:
         self._headline(f'Monitoring deployment "{self._short(identity)}"')
@@ -172,7 +179,7 @@ class Follower:
             self._job, self._namespace = deployment["JobID"], deployment["Namespace"]
             text = _progress(deployment)
             if text != last_printed:
-                self._event(text)
+                self._report_progress(deployment)
                 last_printed = text
             allocs = self._report_task_failures(identity, deployment)
             if deployment["Status"] in DEPLOYED:
@@ -408,6 +415,9 @@ class Follower:
 
     def _short(self, identity: str) -> str:
         return short(identity, self._length)
+
+    def _print(self, text: str) -> None:
+        say(text)
 
     def _headline(self, text: str) -> None:
         if self._view is None:

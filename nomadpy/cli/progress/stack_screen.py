@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import sys
-import textwrap
 import threading
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -14,7 +12,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Meter, ProgressEvent
 from nomadpy.cli.core.output import say, warn
-from nomadpy.cli.core.terminal import size_of
+from nomadpy.cli.progress.display import Display, State, wrapped
 from nomadpy.cli.progress.follow import ROLLED_BACK, Follower
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
@@ -23,15 +21,23 @@ from nomadpy.stacks.jobs import stack_jobs, stack_name
 from nomadpy.stacks.operations.status import without_job_versions
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.reporting.plan_summary import describe_services
+from nomadpy.stacks.reporting.vocabulary import in_compose_terms
 from nomadpy.stacks.requests import Row
 
 if TYPE_CHECKING:
-    from nomadpy.cli.progress.board import Board, State
+    from nomadpy.cli.progress.board import Board
     from nomadpy.stacks.reporting.url_checks import UrlCheck
 
 _POLL_S = 1.0
 _POLL_TIMEOUT_S = 5.0
-_ROUTINE = ("Building ", "Uploaded ", "Created volume ", "Stored variable ", "Registered job ")
+_ROUTINE = (
+    "Building ",
+    "Resolving ",
+    "Uploaded ",
+    "Created volume ",
+    "Stored variable ",
+    "Registered job ",
+)
 _ALLOCATION = re.compile(r"allocation [0-9a-f]{8} (and \d+ more )?(is|are) | \(deadline .*")
 _STILL_STARTING = re.compile(r"is not healthy yet: .*not listening on any TCP port")
 _STATES: dict[str, State] = {
@@ -42,34 +48,13 @@ _STATES: dict[str, State] = {
 }
 
 
-class StackScreen(Meter):
-    """The client's listener while a stack deploys."""
+class StackListener(Meter):
+    """The client's listener while a stack deploys. It knows the stack's services."""
 
-    def __init__(self, client: Client, board: Board) -> None:
-        self._client, self.board = client, board
-        self._stack = self._namespace = ""
+    def __init__(self, display: Display) -> None:
+        self.display = display
+        self._stack = ""
         self._names: dict[str, str] = {}
-        self._warned: set[str] = set()
-        self._watched: list[str] = []
-        self.failures: dict[str, str] = {}
-        """By job. They replace its health, which is good again after an automatic rollback."""
-
-    def __call__(self, event: ProgressEvent) -> None:
-        """Print an event, unless the plan or a live line already shows it."""
-        if event.kind == "warning":
-            if event not in self._warned:
-                self._warned.add(event)
-                warn(wrapped(event))
-        elif event.subject not in self._watched and not event.startswith(_ROUTINE):
-            say(wrapped(event))
-
-    def advance(self, subject: str, text: str, fraction: float | None = None) -> None:
-        """See Meter."""
-        self.board.update(subject, text, fraction=fraction)
-
-    def finish(self, subject: str, text: str) -> None:
-        """See Meter."""
-        self.board.update(subject, text, "good")
 
     def name(self, job_id: str) -> str:
         """Return the name that a job has in the user's files."""
@@ -82,17 +67,52 @@ class StackScreen(Meter):
             if JOB_FILE_KEY not in (job.get("Meta") or {}):
                 self._names[job_id] = job_id.removeprefix(f"{self._stack}-")
 
-    def show_plan(self, plan: StackPlan) -> None:
+    def reworded(self, text: str) -> str:
+        """Return a server's explanation in the terms of the user's files."""
+        return in_compose_terms(text) if self._names else text
+
+
+class StackScreen(StackListener):
+    """Shows a deployment in a terminal."""
+
+    def __init__(self, client: Client, board: Board) -> None:
+        super().__init__(board)
+        self._client, self.board = client, board
+        self._namespace = ""
+        self._warned: set[str] = set()
+        self._watched: list[str] = []
+        self.failures: dict[str, str] = {}
+        """By job. They replace its health, which is good again after an automatic rollback."""
+
+    def __call__(self, event: ProgressEvent) -> None:
+        """Print an event, unless the plan or a live line already shows it."""
+        if event.kind == "warning":
+            if event not in self._warned:
+                self._warned.add(event)
+                warn(wrapped(self.reworded(event)))
+        elif event.kind == "step":
+            self.board.show_step(event)
+        elif event.subject not in self._watched and not event.startswith(_ROUTINE):
+            say(wrapped(self.reworded(event)))
+
+    def advance(self, subject: str, text: str, fraction: float | None = None) -> None:
+        """See Meter."""
+        self.board.update(subject, text, fraction=fraction)
+
+    def finish(self, subject: str, text: str) -> None:
+        """See Meter."""
+        self.board.update(subject, text, "good")
+
+    def show_plan(self, plan: StackPlan, *, is_brief: bool = False) -> None:
         """Print what changes in each service."""
-        self.board.close()
+        self.board.clear()
         self._stack, self._namespace = plan.state.name, plan.state.namespace
         self.add_jobs(plan.state.jobs | {job.id: job.job for job in plan.checked.stack.jobs})
-        say(f"\n{wrapped(describe_services(plan))}\n")
+        say(wrapped(describe_services(plan, is_brief=is_brief)))
 
     @contextlib.contextmanager
     def watching(self, job_ids: list[str]) -> Iterator[None]:
         """Show these jobs' health until the block ends."""
-        self.board.close()
         self._watched, ended = job_ids, threading.Event()
         client = Client(self._client.settings, answer_s=_POLL_TIMEOUT_S)
 
@@ -131,20 +151,23 @@ class StackScreen(Meter):
         for job_id in self._watched:
             name, health = self.name(job_id), jobs.get(job_id) or JobHealth(state="unknown")
             if job_id in self.failures:
-                self.board.update(name, self.failures[job_id], "bad")
+                self.board.update(name, self.reworded(self.failures[job_id]), "bad")
                 continue
             count = f"{health.running}/{health.desired}" if health.desired else ""
             reason = _ALLOCATION.sub("", health.reason).replace(f'task "{name}" ', "")
-            text = f"{health.state:9} {count} {without_job_versions(reason)}"
+            text = f"{health.state:9} {count} {self.reworded(without_job_versions(reason))}"
             self.board.update(name, text, _STATES.get(health.state, unsettled))
 
 
-class QuietFollower(Follower):
-    """Reaches the same result as `job run`, but prints only problems."""
+class ServiceFollower(Follower):
+    """Reaches the same result as `job run`, without reporting evaluations and allocations."""
 
-    def __init__(self, client: Client, screen: StackScreen) -> None:
+    def __init__(self, client: Client, listener: StackListener) -> None:
         super().__init__(client)
-        self._screen = screen
+        self._listener = listener
+
+    def _print(self, text: str) -> None:
+        self._client.report(text)
 
     def _headline(self, text: str) -> None:
         pass
@@ -153,8 +176,27 @@ class QuietFollower(Follower):
         self._read_allocations(identity, evaluation)
 
     def _event(self, text: str, *, keep: bool = False) -> None:
-        if keep and not _STILL_STARTING.search(text):
-            say(wrapped(one_line(text)))
+        if keep:
+            self._print(one_line(without_job_versions(text)))
+
+    def _report_unplaced(self, evaluation: dict[str, Any]) -> None:
+        self._print(one_line(f"{self._listener.name(self._job)}: no host can run it"))
+        super()._report_unplaced(evaluation | {"BlockedEval": ""})
+
+    def _suggest_rollback(self, job_id: str, namespace: str) -> None:
+        """`conclude` suggests the stack's rollback."""
+
+
+class QuietFollower(ServiceFollower):
+    """Prints only problems, because the screen shows the rest."""
+
+    def __init__(self, client: Client, screen: StackScreen) -> None:
+        super().__init__(client, screen)
+        self._screen = screen
+
+    def _print(self, text: str) -> None:
+        if not _STILL_STARTING.search(text):
+            say(wrapped(self._screen.reworded(text)))
 
     def _deployed(self, deployment: dict[str, Any]) -> int:
         failures, reason = self._screen.failures, deployment["StatusDescription"]
@@ -167,24 +209,3 @@ class QuietFollower(Follower):
             failures[self._job] = "failed, and is rolling back"
             self._rollback(deployment)
         return 1
-
-
-def wrapped(text: str) -> str:
-    """Break long lines between words. A suggested command or DNS record, and a task's output, stay in one piece."""
-    width, lines = max(40, size_of(sys.__stdout__ or sys.stdout)[0] - 1), []
-    for line in text.split("\n"):
-        if len(line) <= width or line.lstrip().startswith(("|", "nomadpy ")):
-            lines.append(line)
-            continue
-        indent = " " * (len(line) - len(line.lstrip()) + 2)
-        marker = next((word for word in ("run: ", "record: ") if word in line), "run: ")
-        prose, marker, literal = line.partition(marker)
-        lines += textwrap.wrap(
-            prose + marker,
-            width,
-            subsequent_indent=indent,
-            break_long_words=False,
-            break_on_hyphens=False,
-        )
-        lines += [indent + literal] if literal else []
-    return "\n".join(lines)

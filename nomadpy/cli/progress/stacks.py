@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import each_line, say, table, warn
-from nomadpy.cli.core.terminal import is_terminal, wants_color
+from nomadpy.cli.core.terminal import wants_color
+from nomadpy.cli.progress.display import is_live, wrapped
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
-from nomadpy.cli.progress.stack_screen import QuietFollower, StackScreen
+from nomadpy.cli.progress.stack_log import PlainFollower, StackLog
+from nomadpy.cli.progress.stack_screen import QuietFollower, StackListener, StackScreen
 from nomadpy.cli.progress.stderr_tail import stderr_tail
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.models.jobs.health import JobHealth
@@ -51,13 +54,20 @@ class _PrintedRollout(Rollout):
         self.waits_for_watch = call.options.on("monitor")
 
     def monitor(self, evaluation: Evaluation, _response: JobRegisterResponse) -> int | None:
-        screen = _screen(self._call)
-        follower = QuietFollower(self.client, screen) if screen else _ReleaseFollower.of(self._call)
+        follower = self._follower()
         status = follower.evaluation(evaluation.id)
-        if status and screen:
-            text = "no node can run it" if status == NOT_PLACED else "failed"
+        if status and (screen := _screen(self._call)):
+            text = "no host can run it" if status == NOT_PLACED else "failed"
             screen.failures.setdefault(evaluation.job_id, text)
         return status or (0 if follower.saw_deployment else None)
+
+    def _follower(self) -> Follower:
+        listener = self.client.listener
+        if isinstance(listener, StackScreen):
+            return QuietFollower(self.client, listener)
+        if isinstance(listener, StackLog) and not listener.is_verbose:
+            return PlainFollower(self.client, listener)
+        return _ReleaseFollower.of(self._call)
 
     def explain(self, job: JobText, health: JobHealth) -> None:
         super().explain(job, health)
@@ -67,17 +77,30 @@ class _PrintedRollout(Rollout):
             say(line)
 
 
+@contextlib.contextmanager
+def showing_deployment(call: Call) -> Iterator[None]:
+    """Show the block's deployment on a `StackScreen`, or else in a `StackLog`."""
+    listener: StackScreen | StackLog
+    if is_live(call.options):
+        from nomadpy.cli.progress.board import Board
+
+        listener = StackScreen(call.client, Board(color=wants_color(call.options, sys.stdout)))
+    else:
+        listener = StackLog(is_verbose=call.options.on("verbose"))
+    previous, call.client.listener = call.client.listener, listener
+    try:
+        yield
+    finally:
+        listener.display.close()
+        call.client.listener = previous
+
+
 def with_stack_screen(run: Callable[[Call], int]) -> Callable[[Call], int]:
-    """Make a command show its deployment on a `StackScreen`, in a terminal and without -verbose."""
+    """Run a command within `showing_deployment`."""
 
     @functools.wraps(run)
     def decorated(call: Call) -> int:
-        if call.options.on("verbose") or not is_terminal(sys.stdout):
-            return run(call)
-        from nomadpy.cli.progress.board import Board
-
-        with contextlib.closing(Board(color=wants_color(call.options, sys.stdout))) as board:
-            call.client.listener = StackScreen(call.client, board)
+        with showing_deployment(call):
             return run(call)
 
     return decorated
@@ -87,11 +110,30 @@ def _screen(call: Call) -> StackScreen | None:
     return call.client.listener if isinstance(call.client.listener, StackScreen) else None
 
 
+def show_step(call: Call, text: str) -> None:
+    """Show what the command does until the next step. Nothing may prompt in the meantime."""
+    if isinstance(call.client.listener, StackListener):
+        call.client.listener.display.show_step(text)
+
+
+def show_preparation(call: Call, build_host: str = "") -> None:
+    """Show the first step, unless it would cover the prompt of an SSH login."""
+    uses_ssh = (
+        call.client.settings.ssh
+        or build_host
+        or os.environ.get("DOCKER_HOST", "").startswith("ssh:")
+    )
+    if not (uses_ssh and sys.stdin.isatty()):
+        show_step(call, "Preparing the release")
+
+
 def show_plan(call: Call, plan: StackPlan) -> None:
     """Print a plan."""
     if screen := _screen(call):
-        screen.show_plan(plan)
+        screen.show_plan(plan, is_brief=not call.options.on("dry-run"))
     else:
+        if isinstance(call.client.listener, StackLog):
+            call.client.listener.display.close()
         say(plan.describe(verbose=call.options.on("verbose")))
 
 
@@ -103,12 +145,28 @@ def show_dry_run(call: Call, plan: StackPlan) -> int:
     return 0
 
 
+def show_success(call: Call, plan: StackPlan) -> None:
+    """Print a deployed stack's URLs and what its data survives."""
+    name, is_on_screen = plan.checked.stack.name, _screen(call) is not None
+    is_brief = not (call.options.on("verbose") or plan.changes_jobs)
+    result = f'Stack "{name}" is {"submitted" if call.options.on("detach") else "up"}.'
+    say(result if is_on_screen else f"\n{result}")
+    show_urls(call, plan)
+    if not is_brief and (call.options.on("detach") or not is_on_screen):
+        hint = format_command(
+            call.client.settings, "stack services", [name], namespace=plan.state.namespace
+        )
+        say(f"To list its services, run: {hint}")
+    show_protection(call, plan, is_brief=is_brief)
+
+
 def show_urls(call: Call, plan: StackPlan) -> None:
     """Print a stack's URLs. Unless the rollout was not followed, check them first."""
     if not (urls := addresses_of(call.client, plan.checked.stack)):
         return
     from nomadpy.stacks.reporting.url_checks import check_urls
 
+    show_step(call, "Checking the URLs")
     checks = (
         [] if call.options.on("detach") else check_urls(call.client, plan.state.namespace, urls)
     )
@@ -131,10 +189,12 @@ def show_stack_protection(
 ) -> None:
     """Like `show_protection`, for a stack's jobs in one of its namespaces."""
     jobs = [job for job in stack.jobs if job.namespace == namespace]
+    show_step(call, "Checking the copies of the data")
     subject = call.client, namespace, stack._replace(jobs=jobs)
     if lines := [*database_summary(*subject), *protection_summary(*subject)]:
         lines = [line for line in lines if not (is_brief and line.startswith("  To "))]
-        say(each_line(list(dict.fromkeys(lines))))
+        text = each_line(list(dict.fromkeys(lines)))
+        say(wrapped(text) if _screen(call) else text)
 
 
 def follow_stack(
@@ -142,8 +202,9 @@ def follow_stack(
 ) -> int:
     """Return the exit code of `job run` for the first job that does not come up. result_command: suggested after an interrupt."""
     screen, job_ids = _screen(call), [job.id for job, _ in registered]
-    if screen:
-        screen.add_jobs({job.id: job.job for job, _ in registered})
+    if isinstance(call.client.listener, StackListener):
+        call.client.listener.add_jobs({job.id: job.job for job, _ in registered})
+    show_step(call, "Rolling out the release")
     try:
         with screen.watching(job_ids) if screen else contextlib.nullcontext():
             return _PrintedRollout(call).follow(registered)
@@ -161,6 +222,7 @@ def follow_stack(
 
 def conclude(call: Call, deployer: Deployer, status: int) -> int:
     """Record a rollout's result, and return the exit code. After a failure, print which release each job runs."""
+    show_step(call, "Recording the result")
     if status := deployer.finish(status, is_detached=call.options.on("detach")):
         state = read_stack(call.client, deployer.plan.state.namespace, deployer.plan.state.name)
         history = read_history(call.client, state)
@@ -180,7 +242,8 @@ def services_table(client: Client, state: StackState, history: History) -> str:
     for job, release in running_releases(client, state, history):
         health = job.health or JobHealth(state=job.status)
         running = f"{health.running}/{health.desired}" if job.health else "-"
-        rows.append(
-            (job.id, release, health.state, running, without_job_versions(health.reason) or "-")
-        )
+        reason = without_job_versions(health.reason) or "-"
+        if isinstance(client.listener, StackListener):
+            reason = client.listener.reworded(reason)
+        rows.append((job.id, release, health.state, running, reason))
     return table("Job|Release|Health|Running|Reason", rows)

@@ -38,8 +38,9 @@ class ReleaseOrigin(Wire, frozen=True, kw_only=True):
 
     @property
     def author(self) -> str:
-        """The user and the token's name."""
-        if self.token and self.user:
+        """The user and the token's name, unless that is just the user's with its origin, as in "ann@laptop (setup)"."""
+        is_own_token = self.token.partition(" (")[0] == self.user
+        if self.token and self.user and not is_own_token:
             return f"{self.user} ({self.token})"
         return self.user or self.token
 

@@ -11,7 +11,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from nomadpy.provisioning.host import files
-from nomadpy.provisioning.host.process import HostError, Report, attempt, is_installed, run, stream
+from nomadpy.provisioning.host.process import (
+    Detail,
+    HostError,
+    Report,
+    attempt,
+    is_installed,
+    run,
+    stream,
+)
 
 PIP = "python3-pip-whl"
 """Unlike python3-venv, it does not require the latest build of the installed Python."""
@@ -34,6 +42,8 @@ _CLIENT = {
 _RUN_BY_AGENT = ("haproxy", "keepalived")
 _UNFINISHED = Path("/var/lib/nomadpy-packages.unfinished")
 """Lists the packages that are being installed. Their programs exist long before they are configured."""
+_LOG = Path("/var/log/nomadpy-packages.log")
+_DOWNLOAD = re.compile(r"dlstatus:\d+:(\d+(?:\.\d+)?):(.*)")
 _LOCK_WAIT_S = 300
 _LOCK_POLL_S = 5
 _DPKG = ("-o", f"DPkg::Lock::Timeout={_LOCK_WAIT_S}", "-o", "Dpkg::Options::=--force-confold")
@@ -177,8 +187,23 @@ def _repair(report: Report) -> None:
 
 
 def _run_unattended(report: Report, *command: str) -> None:
-    shown = ("Fetched", "Setting up", "Waiting for")
-    stream(*command, doing="installing packages", report=report, shown=shown, variables=_UNATTENDED)
+    def show(line: str) -> None:
+        if download := _DOWNLOAD.match(line):
+            report(Detail(download[2], float(download[1]) / 100))
+        elif line.startswith("Waiting for"):
+            report(line)
+        elif not line.startswith(("dlstatus:", "pmstatus:")):
+            report(Detail(line))
+
+    stream(
+        *command,
+        *(("-o", "APT::Status-Fd=1") if command[0] == "apt-get" else ()),
+        doing="installing packages",
+        report=show,
+        shown=("Fetched", "Unpacking", "Setting up", "Waiting for", "dlstatus:", "pmstatus:"),
+        variables=_UNATTENDED,
+        log=_LOG,
+    )
 
 
 def _update_lists(report: Report) -> None:

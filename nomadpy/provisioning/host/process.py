@@ -9,11 +9,23 @@ import shutil
 import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Self
 
 Report = Callable[[str], None]
 
 _SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
 _SHOWN_LINES = 15
+
+
+class Detail(str):
+    """Progress that is too frequent to print by default. fraction: how much of a transfer is done."""
+
+    fraction: float | None
+
+    def __new__(cls, text: str, fraction: float | None = None) -> Self:
+        detail = super().__new__(cls, text)
+        detail.fraction = fraction
+        return detail
 
 
 class HostError(Exception):
@@ -63,8 +75,12 @@ def stream(
     shown: tuple[str, ...] = ("",),
     stdin: str = "",
     variables: Mapping[str, str] | None = None,
+    log: Path | None = None,
 ) -> None:
-    """Run a program, and report the lines of its output that start with one of `shown`. Raises HostError."""
+    """Run a program, and report the lines of its output that start with one of `shown`. Raises HostError.
+
+    log: a file to which all of the output is appended.
+    """
     hidden = collections.deque[str](maxlen=_SHOWN_LINES)
     with subprocess.Popen(
         command,
@@ -82,7 +98,12 @@ def stream(
             process.stdin.write(stdin)
         for line in filter(None, map(str.rstrip, process.stdout)):
             (report if line.startswith(shown) else hidden.append)(line)
+            if log:
+                # A full disk is for the program to report.
+                with contextlib.suppress(OSError), log.open("a", encoding="utf-8") as file:
+                    file.write(f"{line}\n")
     if process.returncode:
+        hidden.extend([f"The full output is in {log} on the host."] if log else [])
         raise HostError("\n".join([f"Error {doing} (exit code {process.returncode}).", *hidden]))
 
 

@@ -29,7 +29,7 @@ from nomadpy.provisioning.host import (
     switch,
     versions,
 )
-from nomadpy.provisioning.host.process import HostError
+from nomadpy.provisioning.host.process import Detail, HostError
 
 Json = dict[str, Any]
 
@@ -114,7 +114,11 @@ def _reply(request: Json) -> Json:
 
 
 def _report(text: str) -> None:
-    _send({"progress": text})
+    _send(
+        {"detail": text, "fraction": text.fraction}
+        if isinstance(text, Detail)
+        else {"progress": text}
+    )
 
 
 def _send(message: Json) -> None:

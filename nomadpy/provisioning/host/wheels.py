@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from nomadpy.provisioning.host.packages import PIP, pip_wheel
-from nomadpy.provisioning.host.process import HostError, Report, attempt, run, stream
+from nomadpy.provisioning.host.process import Detail, HostError, Report, attempt, run, stream
 
 _UV_PIN = re.compile(r"^uv==(?:.*\\\n)*.*\n", re.MULTILINE)
 # With --no-deps, only the given files and the locked list are installed. Nothing looks up the name nomadpy, which
@@ -65,7 +65,7 @@ def install(
                 doing="installing the dependencies from -wheels"
                 if offline_dir
                 else "installing the dependencies. If the host cannot reach PyPI, pass -wheels",
-                report=lambda line: report(line.partition(" (from")[0]),
+                report=lambda line: report(Detail(line.partition(" (from")[0])),
                 shown=("Collecting", "Downloading", "Installed"),
                 variables=variables,
             )

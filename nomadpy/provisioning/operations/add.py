@@ -25,10 +25,12 @@ from nomadpy.provisioning.remote.setup import (
     HostSetup,
     Joining,
     SetupOptions,
+    describe_setups,
     join_hosts,
     load_bundle,
     plan_setup,
     prepare_hosts,
+    with_addresses,
 )
 from nomadpy.provisioning.ssh import parse_destination
 
@@ -50,9 +52,9 @@ class AddPlan(NamedTuple):
     moves: Sequence[str] = ()
     moves_tasks: bool = False
 
-    def describe(self) -> list[str]:
-        """Return the plan's lines."""
-        lines = [*self.moves, *(line for setup in self.setups for line in setup.describe())]
+    def describe(self, *, is_brief: bool = False) -> list[str]:
+        """Return the plan's lines. is_brief: see `describe_setups`."""
+        lines = [*self.moves, *describe_setups(self.setups, is_brief=is_brief)]
         lines += [*self.warnings, *tolerance_warning(self.servers, self.live_servers)]
         if self.servers == 2:
             lines.append(
@@ -68,10 +70,12 @@ def make_plan(
     settings, by_id = options.settings, {member.id: member for member in members}
     check_names(settings.node, hosts, members)
     server_roles = "server and client" if settings.client else "server"
-    step = f"Join the cluster as a {server_roles if settings.server else 'client'}"
+    roles = server_roles if settings.server else "client"
+    step = f"Join the cluster as a {roles}"
     setups, warnings = [], []
     for host in hosts:
-        setup, node = plan_setup(options, host, version, step), by_id.get(host.agent.node_id)
+        setup = plan_setup(options, host, version, step, roles)
+        node = by_id.get(host.agent.node_id)
         if settings.server and node and not host.agent.server_id:
             if node.version != version:
                 raise CliError(
@@ -128,7 +132,7 @@ class Addition:
             check.add_cluster(self._hosts, self._client, self._members, self._bundle.version)
         check.run()
         return plan._replace(
-            setups=[s._replace(addresses=check.plan(self._hosts.of(s.host))) for s in plan.setups],
+            setups=with_addresses(plan.setups, check, self._hosts),
             moves=check.plan_moves(),
             moves_tasks=any(not peer.is_idle for peer in check.layout.moves),
         )

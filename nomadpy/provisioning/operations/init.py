@@ -24,11 +24,13 @@ from nomadpy.provisioning.remote.setup import (
     HostSetup,
     Joining,
     SetupOptions,
+    describe_setups,
     enroll,
     join_hosts,
     load_bundle,
     plan_setup,
     prepare_hosts,
+    with_addresses,
 )
 
 _SERVERS = 3
@@ -55,12 +57,12 @@ class InitPlan(NamedTuple):
     settings: list[HostSettings]
     acme_email: str
 
-    def describe(self) -> list[str]:
-        """Return the plan's lines."""
-        lines = [line for setup in self.setups for line in setup.describe()]
+    def describe(self, *, is_brief: bool = False) -> list[str]:
+        """Return the plan's lines. is_brief: see `describe_setups`."""
+        lines = describe_setups(self.setups, is_brief=is_brief)
         if self.acme_email:
             lines.append(
-                f"Get HTTPS certificates for {self.acme_email} with ACME, accepting the CA's terms of service"
+                f"Get HTTPS certificates for {self.acme_email}, accepting the ACME CA's terms"
             )
         lines.append("Save a context on this machine, and make it the default")
         servers = 1 + sum(settings.server for settings in self.settings[1:])
@@ -79,7 +81,7 @@ def make_plan(
     check_names(options.settings.node, hosts, ())
     roles = "server and client" if options.settings.runs_jobs else "server"
     step = f"Create a cluster with this host as its first {roles}"
-    setups, settings = [plan_setup(options, first, version, step)], [options.settings]
+    setups, settings = [plan_setup(options, first, version, step, roles)], [options.settings]
     for index, host in enumerate(others, 1):
         if host.agent and not first.agent:
             raise CliError(
@@ -90,8 +92,9 @@ def make_plan(
         is_server = options.settings.server or index < _SERVERS <= len(hosts)
         if host.ids:
             is_server = bool(host.agent.server_id)
-        step = f"Join the cluster as a {roles if is_server else 'client'}"
-        setups.append(plan_setup(options, host, version, step))
+        own_roles = roles if is_server else "client"
+        step = f"Join the cluster as a {own_roles}"
+        setups.append(plan_setup(options, host, version, step, own_roles))
         is_client = options.settings.runs_jobs
         settings.append(options.settings._replace(server=is_server, client=is_client, region=""))
     return InitPlan(setups, settings, options.acme_email)
@@ -123,9 +126,7 @@ class Init(Operation[InitOptions]):
                 )
         # An interrupted run can leave an agent stopped, so that its ports seem to be blocked.
         check.run(may_stop=not hosts[0].agent)
-        return plan._replace(
-            setups=[s._replace(addresses=check.plan(self.hosts.of(s.host))) for s in plan.setups]
-        )
+        return plan._replace(setups=with_addresses(plan.setups, check, self.hosts))
 
     def apply(self, plan: InitPlan) -> Context:
         """Install on all hosts in parallel, create the cluster, join the other hosts, and return the saved context."""

@@ -7,7 +7,7 @@ import itertools
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -43,6 +43,14 @@ class Host(Session):
     def report(self, text: str) -> None:
         """Show progress under this host's name."""
         (self._report_step or super().report)(text)
+
+    def stage(self, text: str, *, is_done: bool = False) -> None:
+        """Show what its setup is doing, or the result."""
+        self._progress.stage(self.destination, text, super().report, is_done=is_done)
+
+    def prompting(self) -> AbstractContextManager[None]:
+        """See Session."""
+        return self._progress.prompting()
 
     @contextmanager
     def _step(self, result: str) -> Iterator[None]:

@@ -32,6 +32,7 @@ from nomadpy.provisioning.remote.hosts import Connections, Host, in_parallel
 from nomadpy.provisioning.remote.operation import HostOptions, lasting_problem
 from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.settings import HostSettings
+from nomadpy.runtime.printable import in_sentence
 
 _MOVE_S = 120
 
@@ -148,7 +149,7 @@ class NetworkCheck:
     def run(self, *, may_stop: bool = True) -> None:
         """Measure, offer the missing firewall rules, and report the warnings. Raises CliError if a check fails."""
         if self._peers:
-            self._progress.report("Checking the hosts and their network")
+            self._progress.report("Checking the hosts and their network", "step")
         in_parallel(self._survey, list(self._peers))
         for peer in self._without_login:
             self._progress.report(
@@ -169,6 +170,9 @@ class NetworkCheck:
             self.layout = Layout(peers, _measured(peers, sessions, self._progress), self._network)
             if not self._open_firewalls(applied):
                 break
+        if applied:
+            names = in_sentence(sorted({host.facts.hostname for host, _ in applied}))
+            self._progress.report(f"Added firewall rules for the cluster's traffic on {names}")
         self._problems = find_problems(self.layout)
         if self._has_planned_rules:
             self._problems = [problem for problem in self._problems if problem.check != "network"]
@@ -207,6 +211,16 @@ class NetworkCheck:
         text = f"  Use {address}{' (' + ', '.join(notes) + ')' if notes else ''} as its cluster address"
         public = self._public_address(peer)
         return [f"{text}, and {public} as its public address" if public else text]
+
+    def summarize(self, host: Host) -> str:
+        """Like `plan`, in a few words."""
+        peer = self._peers.get(host)
+        if peer is None or peer.is_rechecked or not _is_measurable(peer):
+            return ""
+        address, public = self.layout.addresses[peer], self._public_address(peer)
+        is_behind_nat = peer.is_forwarded(address) or self.layout.is_outbound_only(peer)
+        text = f"at {address} behind NAT" if is_behind_nat else f"at {address}"
+        return f"{text}, with the public address {public}" if public else text
 
     def plan_moves(self) -> list[str]:
         """Describe the members that get another address."""
@@ -320,23 +334,21 @@ class NetworkCheck:
         }
         if not missing:
             return False
-        for host, commands in missing.items():
-            self._progress.report(
-                "\n  ".join(
-                    [
-                        f"{host.destination} has a firewall. These rules allow the traffic that did not arrive:",
-                        *commands,
-                    ]
-                )
-            )
+        heading = "has a firewall. These rules allow the traffic that did not arrive:"
+        changes = [
+            "\n  ".join([f"{host.destination} {heading}", *commands])
+            for host, commands in missing.items()
+        ]
         if self._options.plans_firewall:
             self._has_planned_rules = True
+            for change in changes:
+                self._progress.report(change)
             self._progress.report(
                 "Without -dry-run, these rules are added. Only then can the connections be checked."
             )
             return False
         opens = self._options.opens_firewall
-        if not (self._progress.accepts("Add these rules now?") if opens is None else opens):
+        if not self._progress.accepts_changes(changes, "Add these rules now?", opens):
             self._progress.report(
                 "The rules were not added. Add them yourself, or run `nomadpy cluster add -open-firewall` for these hosts."
             )
@@ -345,5 +357,5 @@ class NetworkCheck:
             lambda host: host.call("change_firewall", commands=missing[host]), list(missing)
         )
         applied.update((host, command) for host in missing for command in missing[host])
-        self._progress.report("Added the rules. Checking again")
+        self._progress.report("Added the rules. Checking again", "step")
         return True

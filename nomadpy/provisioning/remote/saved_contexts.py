@@ -54,7 +54,8 @@ def save_context(
     def choose(tokens: Collection[str]) -> Context:
         return _chosen_context(saved, {shared.token, *tokens}, requested, host.agent.name)
 
-    with contextlib.closing(Client(shared.settings(), answer_s=30)) as client:
+    logging_in = host.prompting() if shared.ssh else contextlib.nullcontext()
+    with logging_in, contextlib.closing(Client(shared.settings(), answer_s=30)) as client:
         try:
             first = RetryingReader(client, host.report).get(
                 "/v1/acl/token/self", doing="checking the token"

@@ -84,7 +84,7 @@ def wait_for_voters(client: Client, hosts: Sequence[Host]) -> None:
         voters = {server.id for server in server_health(client) if server.voter}
         return ", ".join(host.destination for host in hosts if voters.isdisjoint(host.ids))
 
-    client.report("Waiting for the new servers to become voters")
+    client.report("Waiting for the new servers to become voters", "step")
     if problem := lasting_problem(waiting, READY_S, _VOTER_POLL_S):
         raise CliError(
             f"Not every new server is a voter yet: {problem}. "

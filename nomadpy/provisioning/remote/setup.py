@@ -16,8 +16,9 @@ from nomadpy.provisioning.host import packages
 from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Connections, Host, in_parallel
-from nomadpy.provisioning.remote.network_check import CheckOptions
+from nomadpy.provisioning.remote.network_check import CheckOptions, NetworkCheck
 from nomadpy.provisioning.remote.operation import indented
+from nomadpy.runtime.printable import one_line
 
 _TOKEN_TTL_NS = 30 * 60 * 10**9
 
@@ -31,7 +32,10 @@ class SetupOptions(CheckOptions):
 
 
 class HostSetup(NamedTuple):
-    """What one host gets. last_step: what it does once nomadpy is installed. addresses: see `NetworkCheck.plan`."""
+    """What one host gets. last_step: what it does once nomadpy is installed. addresses: see `NetworkCheck.plan`.
+
+    roles, location: the last step and the addresses in a few words.
+    """
 
     host: HostFacts
     packages: list[str]
@@ -39,6 +43,8 @@ class HostSetup(NamedTuple):
     last_step: str
     addresses: Sequence[str] = ()
     gains_server: bool = False
+    roles: str = ""
+    location: str = ""
 
     def describe(self) -> list[str]:
         """Return its lines of a plan."""
@@ -59,7 +65,35 @@ class HostSetup(NamedTuple):
         return [*indented(f"{host.destination} ({host.hostname})", steps), *self.addresses]
 
 
-def plan_setup(options: SetupOptions, host: HostFacts, version: str, last_step: str) -> HostSetup:
+def describe_setups(setups: Sequence[HostSetup], *, is_brief: bool) -> list[str]:
+    """Return the hosts' lines of a plan. is_brief: one line for each host, unless one needs more than a new installation."""
+    hosts = [setup.host for setup in setups]
+    if not is_brief or any(host.agent or host.copied_agent or not host.has_apt for host in hosts):
+        return [line for setup in setups for line in setup.describe()]
+    lines = [
+        one_line(f"{host.destination} ({host.hostname}): {setup.roles} {setup.location}").rstrip()
+        for setup, host in zip(setups, hosts, strict=True)
+    ]
+    lines.append(f"Install nomadpy {setups[0].version} in /opt/nomadpy")
+    if names := dict.fromkeys(name for setup in setups for name in setup.packages):
+        lines.append(packages.plan(list(names), supported=True))
+    return lines
+
+
+def with_addresses(
+    setups: Sequence[HostSetup], check: NetworkCheck, connections: Connections
+) -> list[HostSetup]:
+    """Add the addresses that a check has chosen."""
+    hosts = [connections.of(setup.host) for setup in setups]
+    return [
+        setup._replace(addresses=check.plan(host), location=check.summarize(host))
+        for setup, host in zip(setups, hosts, strict=True)
+    ]
+
+
+def plan_setup(
+    options: SetupOptions, host: HostFacts, version: str, last_step: str, roles: str = ""
+) -> HostSetup:
     """Pure. Raises CliError if the host cannot be set up."""
     if not host.has_systemd:
         raise CliError(
@@ -73,7 +107,9 @@ def plan_setup(options: SetupOptions, host: HostFacts, version: str, last_step: 
     missing = host.missing_for_install + (
         host.missing_for_client if options.settings.runs_jobs else []
     )
-    return HostSetup(host, missing if options.installs_packages else [], version, last_step)
+    return HostSetup(
+        host, missing if options.installs_packages else [], version, last_step, roles=roles
+    )
 
 
 def prepare_hosts(
@@ -109,11 +145,13 @@ def load_bundle(wheels: str, progress: Progress) -> Bundle:
 
 def enroll(host: Host, environment: str, arguments: list[str]) -> None:
     """Run a local setup command on a host, and save its login."""
-    host.report("Checking the host and starting the agent")
+    host.stage("Checking the host and starting the agent")
     host.call("enroll", environment=environment, arguments=arguments)
     host.inspect()
     host.remember()
-    host.report(f"{host.agent.name} is running, and advertises {host.agent.advertised}")
+    host.stage(
+        f"{host.agent.name} is running, and advertises {host.agent.advertised}", is_done=True
+    )
 
 
 class Joining(NamedTuple):

@@ -162,7 +162,11 @@ def _build_compose(
             finding for finding in report if finding.key not in known and finding.kind == NOT_TAKEN
         ]
     report_findings(
-        report, client.warn, strict=sources.strict, known=() if sources.repeat_findings else known
+        report,
+        client.warn,
+        strict=sources.strict,
+        known=() if sources.repeat_findings else known,
+        difference="note",
     )
     conversion.check(draft, full_stack)
     identity = conversion.identity

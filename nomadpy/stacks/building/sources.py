@@ -108,11 +108,16 @@ def read_env_files(paths: Sequence[str], warn: Callable[[str], None]) -> dict[st
 
 
 def report_findings(
-    report: list[Finding], warn: Callable[[str], None], *, strict: bool, known: Collection[str] = ()
+    report: list[Finding],
+    warn: Callable[[str], None],
+    *,
+    strict: bool,
+    known: Collection[str] = (),
+    difference: str = "differs",
 ) -> None:
     """Pass on an import's report. If `strict`, raise CliError for a blocker or a field that was not converted.
 
-    known: the keys of findings that are only counted.
+    known: the keys of findings that are only counted. difference: the label for a field that behaves differently.
     """
     shown = [
         row
@@ -120,7 +125,9 @@ def report_findings(
         if strict or row.key not in known or row.reason.startswith(_IGNORED_EDITS)
     ]
     if shown:
-        warn(each_line(map(str, condensed(by_severity(shown)))))
+        rows = condensed(by_severity(shown))
+        rows = [row._replace(kind=difference) if row.kind == "differs" else row for row in rows]
+        warn(each_line(map(str, rows)))
     if hidden := len(report) - len(shown):
         warn(f"Earlier findings that still apply: {hidden}. `up -dry-run` lists them.")
     if strict and any(entry.fails_strict for entry in report):

@@ -121,7 +121,9 @@ class ReleaseFollower:
             for text in problems.values():
                 self._client.report(f"{text}. Waiting up to {RECOVERY_S}s for it to recover.")
             if not problems and not release.is_scaling:
-                self._client.report("Checking that the services stay up and their URLs still work.")
+                self._client.report(
+                    "Checking that the services stay up and their URLs still work.", "step"
+                )
 
     def _report_lesser_problems(self, release: StackRelease) -> None:
         jobs = [self._job(step.job_id) for step in release.services if step.eval_id]

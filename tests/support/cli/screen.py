@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import fcntl
 import os
 import pty
@@ -14,7 +15,7 @@ import sys
 import termios
 import time
 
-_STEP = re.compile(r"\x1b\[(\d*)([A-Za-z])|\x1b\[\?(\d+)([hl])|[\r\n]|[^\x1b\r\n]+|\x1b")
+_STEP = re.compile(r"\x1b\[([\d;]*)([A-Za-z])|\x1b\[\?(\d+)([hl])|[\r\n]|[^\x1b\r\n]+|\x1b")
 
 
 class Screen:
@@ -82,6 +83,10 @@ class TerminalProcess:
     ) -> None:
         self.screen = Screen(columns)
         self.raw = ""
+        self.longest_silence_s = 0.0
+        """The longest time for which the screen did not change while `until` was reading."""
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._unfinished = ""
         self._master, slave = pty.openpty()
         self.resize(columns)
         self.process = subprocess.Popen(
@@ -103,7 +108,8 @@ class TerminalProcess:
 
     def until(self, words: str, limit_s: float = 20.0) -> str:
         """Read until the screen shows something; "" reads to the end. Returns the screen."""
-        end = time.monotonic() + limit_s
+        changed_s = time.monotonic()
+        end = changed_s + limit_s
         while not words or words not in self.screen.text:
             remaining_s = end - time.monotonic()
             if remaining_s <= 0 or not select.select([self._master], [], [], remaining_s)[0]:
@@ -112,12 +118,14 @@ class TerminalProcess:
                 data = os.read(self._master, 65536)
             except OSError:  # the command has exited
                 data = b""
+            self.longest_silence_s = max(self.longest_silence_s, time.monotonic() - changed_s)
             if not data:
                 assert not words, f"ended without {words!r}:\n{self.screen.text}"
                 break
-            text = data.decode("utf-8", "replace")
-            self.raw += text
-            self.screen.feed(text)
+            before = self.screen.text
+            self._feed(data)
+            if self.screen.text != before:
+                changed_s = time.monotonic()
         return self.screen.text
 
     def settle(self, quiet_s: float = 0.3, limit_s: float = 5.0) -> None:
@@ -125,12 +133,19 @@ class TerminalProcess:
         wait_s = limit_s
         while select.select([self._master], [], [], wait_s)[0]:
             try:
-                text = os.read(self._master, 65536).decode("utf-8", "replace")
+                self._feed(os.read(self._master, 65536))
             except OSError:
                 return
-            self.raw += text
-            self.screen.feed(text)
             wait_s = quiet_s
+
+    def _feed(self, data: bytes) -> None:
+        text = self._unfinished + self._decoder.decode(data)
+        # A read can end in the middle of a control sequence.
+        unfinished = re.search(r"\x1b(\[[\d;?]*)?\Z", text)
+        self._unfinished = unfinished[0] if unfinished else ""
+        text = text.removesuffix(self._unfinished)
+        self.raw += text
+        self.screen.feed(text)
 
     def close(self) -> int:
         """Stop the command if it is still running, and return its exit code."""

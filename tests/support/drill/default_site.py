@@ -81,6 +81,7 @@ class DefaultSite:
 
     allows_vxlan = True
     add_command = ""
+    terminals = ()
 
     def __init__(self, lab, laptop, hosts, acme, registry, record):
         self.lab, self.laptop, self.hosts, self.project = lab, laptop, hosts, laptop.project
@@ -139,10 +140,18 @@ class DefaultSite:
                 "every host to join the cluster network",
             )
 
-    def deploy(self):
-        """Create the cluster, deploy the application, and start the client."""
-        self.create_cluster()
-        assert f"https://{HOST_NAME}" in self.laptop.type_in(self.up_command)
+    def deploy(self, *, on_terminal=False):
+        """Create the cluster, deploy the application, and start the client. on_terminal: and keep the `terminals`."""
+        if on_terminal:
+            init = self.laptop.type_on_terminal(self.init_command, prompts=["Continue?"])
+            self.adapt_to_lab()
+            up = self.laptop.type_on_terminal(self.up_command)
+            self.terminals = [init, up]
+            printed = up.screen.text
+        else:
+            self.create_cluster()
+            printed = self.laptop.type_in(self.up_command)
+        assert f"https://{HOST_NAME}" in printed
         self.client = Client(self.running_hosts, self.tls)
         self.wait_until_working()
         self.is_reusable = True

@@ -10,6 +10,7 @@ from pathlib import Path
 from jepsen_style.lab import disks
 
 from tests.support import locked_requirements, partners
+from tests.support.cli.screen import TerminalProcess
 from tests.support.docs.doc_blocks import ROOT
 
 _USER = """
@@ -27,7 +28,7 @@ if not ROOT.stat().st_mode & stat.S_IXOTH:
     _AS_USER += " --inh-caps +dac_read_search --ambient-caps +dac_read_search"
 # The checkout is read-only, so its bytecode goes elsewhere.
 _COMMAND = f"""#!/bin/sh
-PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executable).with_name("nomadpy")} "$@"
+PYTHONPATH={ROOT} PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executable).with_name("nomadpy")} "$@"
 """
 
 
@@ -112,6 +113,35 @@ class Laptop:
         print(self.transcript, end="", flush=True)
         assert bool(result.returncode) == fails, f"{command}\n{self.transcript}"
         return self.transcript
+
+    def type_on_terminal(self, command, *, prompts=()):
+        """Run a command on a terminal of 80 columns, agree to its prompts, and return the finished `TerminalProcess`."""
+        print(f"{time.strftime('%X')} $ {command}", flush=True)
+        as_user = f"{_AS_USER} bash -c {shlex.quote(self._answered(command))}"
+        environment = (
+            f"HOME={self.host.home}",
+            "PATH=/usr/local/bin:/usr/bin:/bin",
+            "TERM=xterm",
+            "LANG=C.UTF-8",
+        )
+        terminal = TerminalProcess(
+            *self.host.inside(),
+            "env",
+            "-i",
+            *environment,
+            "bash",
+            "-c",
+            f"cd {self.project}; {as_user}",
+        )
+        try:
+            for prompt in prompts:
+                terminal.until(prompt, limit_s=1800)
+                terminal.type("y\n")
+            print(terminal.until("", limit_s=1800), flush=True)
+        finally:
+            status = terminal.close()
+        assert status == 0, f"{command}\n{terminal.screen.text}"
+        return terminal
 
     def _answered(self, command):
         """Without a terminal, setup cannot ask whether to add firewall rules, so a flag gives the answer."""

@@ -47,19 +47,24 @@ def create_cluster(call: Call) -> None:
         context=flags.text("context"),
         tunnel=flags.given.get("tunnel"),
     )
-    with Init(options, Terminal(flags)) as init:
-        plan = init.plan()
-        if not confirm(call, plan.describe()):
+    terminal = Terminal(flags)
+    with Init(options, terminal) as init:
+        with terminal.showing("Inspecting the hosts"):
+            plan = init.plan()
+        if not confirm(call, plan.describe(is_brief=terminal.is_live and not flags.on("dry-run"))):
             return
-        context = init.apply(plan)
+        with terminal.showing("Setting up the cluster"):
+            context = init.apply(plan)
     hosts = [init.hosts.of(setup.host) for setup in plan.setups]
     _offer_closed_ports(call, init.connect(context.settings()), hosts)
     route = f"through SSH to {context.ssh}" if context.ssh else f"at {context.address}"
+    gap = "" if terminal.is_live else "\n"
     say(
-        f'\nThe cluster is running. The context "{context.name}" reaches it {route}.\n\n'
-        "Deploy an application:  nomadpy up\n"
-        "Add hosts:              nomadpy cluster add -server -client USER@HOST USER@HOST"
+        f'{gap}The cluster is running. The context "{context.name}" reaches it {route}.\n'
+        "Deploy an application:  nomadpy up"
     )
+    if len(hosts) < 3:
+        say("Add hosts:              nomadpy cluster add -server -client USER@HOST USER@HOST")
     warn_of_overrides(init.progress)
 
 
@@ -69,10 +74,16 @@ def add_hosts(call: Call) -> None:
     options = AddOptions(
         **setup_options(flags), settings=host_settings(flags), destinations=call.operands
     )
-    with Add(call.client.settings, options, Terminal(flags)) as add:
-        plan = add.plan()
-        if confirm(call, plan.describe(), required=plan.moves_tasks):
-            hosts = add.apply(plan)
+    terminal = Terminal(flags)
+    with Add(call.client.settings, options, terminal) as add:
+        if call.client.settings.ssh:
+            add.client.locate()  # The context's tunnel may prompt.
+        with terminal.showing("Inspecting the hosts"):
+            plan = add.plan()
+        lines = plan.describe(is_brief=terminal.is_live and not flags.on("dry-run"))
+        if confirm(call, lines, required=plan.moves_tasks):
+            with terminal.showing("Adding the hosts"):
+                hosts = add.apply(plan)
             _offer_closed_ports(call, add.client, hosts)
             say(f"\nIn the cluster: {', '.join(host.agent.name for host in hosts)}")
 

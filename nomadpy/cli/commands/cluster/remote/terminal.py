@@ -12,8 +12,9 @@ from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.core.output import agreed, parse_duration, say, show_event
+from nomadpy.cli.core.output import agreed, parse_duration, say
 from nomadpy.cli.core.ssh_options import ssh_arguments
+from nomadpy.cli.progress.display import erase, is_live, wrapped
 from nomadpy.cli.progress.installation import InstallationProgress
 from nomadpy.provisioning.progress import Progress, Report
 from nomadpy.provisioning.remote.hosts import SshAccess
@@ -24,8 +25,22 @@ class Terminal(Progress):
     """Prints an operation's progress, and prompts for its questions."""
 
     def __init__(self, options: Options) -> None:
-        super().__init__(show_event)
-        self._is_confirmed, self._installation = options.on("yes"), InstallationProgress(options)
+        self._installation = InstallationProgress(options)
+        super().__init__(self._installation.show_event)
+        self._is_confirmed = options.on("yes")
+        self.is_live = self._installation.is_live
+
+    def showing(self, step: str) -> AbstractContextManager[None]:
+        """Show that the command is at work for as long as a block takes."""
+        return self._installation.showing(step)
+
+    def stage(self, host: str, text: str, report: Report, *, is_done: bool = False) -> None:
+        """See Progress."""
+        self._installation.show_host(host, text, report, is_done=is_done)
+
+    def prompting(self) -> AbstractContextManager[None]:
+        """See Progress."""
+        return self._installation.display.paused()
 
     def step(self, host: str, result: str, report: Report) -> AbstractContextManager[Report]:
         """See Progress."""
@@ -33,13 +48,28 @@ class Terminal(Progress):
 
     def approves(self, question: str) -> bool:
         """See Progress."""
-        return self._is_confirmed or agreed(question)
+        self._installation.print_remarks()
+        with self.prompting():
+            return self._is_confirmed or agreed(question)
 
     def accepts(self, offer: str) -> bool:
         """See Progress. Scripts pass -yes for other reasons, so it declines."""
-        return (
-            sys.stdin.isatty() and sys.stdout.isatty() and not self._is_confirmed and agreed(offer)
-        )
+        with self.prompting():
+            is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
+            return is_interactive and not self._is_confirmed and agreed(offer)
+
+    def accepts_changes(self, changes: Sequence[str], offer: str, answer: bool | None) -> bool:
+        """See Progress. On a live display, only changes that were declined stay on the screen."""
+        if not self.is_live or answer is False:
+            return super().accepts_changes(changes, offer, answer)
+        if answer:
+            return True
+        with self.prompting():
+            text = wrapped("\n".join(changes))
+            say(text)
+            if is_accepted := self.accepts(offer):
+                erase(f"{text}\n{offer} [y/N] yes")
+        return is_accepted
 
     def sudo_password(self, destination: str) -> str:
         """See Progress."""
@@ -102,7 +132,8 @@ def confirm(
     if_canceled: str = "Nothing was changed",
 ) -> bool:
     """Print a plan, and return False for a dry run. Without a terminal, only a `required` confirmation needs -yes."""
-    say("\n".join(["Plan:", *(f"  {line}" for line in plan), ""]))
+    text = "\n".join(["Plan:", *(f"  {line}" for line in plan)])
+    say(wrapped(text) if is_live(call.options) else f"{text}\n")
     if call.options.on("dry-run"):
         return False
     must_prompt = not call.options.on("yes") and (required or sys.stdin.isatty())
