@@ -12,13 +12,17 @@ from tests.support.selection import QUICK
 SIGNS = {
     "authorizes": (
         r"raise PermissionDeniedError|refusal\(|\.allows\w*\(|\bgranted\(|\.management\b|\.rights\b"
+        r"|\brequire\((needs|\()"
         r"|from nomadpy\.acl\.(missing_permission|permissions) import"
     ),
     "commits": (
         r"propose\w*\(|\bcommit\(|\bf(data)?sync\(|\btx\.put\(|\bcommands\.[A-Z]|: Transaction\b"
         r"|from nomadpy\.fsm\.commands\b"
     ),
-    "fences": r"\b\w*(?<!de)fenc(e|ing)\w*\(|class \w*(Fence|Lease)|\.fence\b",
+    "fences": (
+        r"\b\w*(?<!de)fenc(e|ing)\w*\(|class \w*(Fence|Lease)|\.fence\b"
+        r"|from nomadpy\.backups(\.| import .*)retirement\b"
+    ),
     "deletes": (
         r"\b(rmtree|unlink\w*|rmdir|os\.remove|tx\.delete|has_expired)\b[(,]"
         r"|\b(remove|delete|purge|destroy)_(tree|file|director|folder|volume|object|image|job)\w*[(,]"
