@@ -79,7 +79,7 @@ class Explorer:
         self._runner = Runner(preview, self._relays, scope.timeout_s)
         self._judge = self._new_judge()
         self._listeners: dict[str, int] = {}
-        self._known: set[tuple[str, str]] = set()
+        self._first_trials: dict[tuple[str, str], Trial] = {}
         self._is_invariant_informative: bool | None = None
         self._slow_recoveries: dict[str, dict[Trial, None]] = {}
         self._awaits_recovery = bool(scope.replays)
@@ -98,6 +98,7 @@ class Explorer:
             await self._conclude()
             self.exploration.is_complete = True
         finally:
+            self.exploration.suspects = self._judge.suspects()
             self._preview.halt.set()
             self._relays.close()
 
@@ -127,7 +128,7 @@ class Explorer:
         deadline_s = _CLOCK.monotonic() + timeout_s
         if problem := await asyncio.to_thread(self._preview.await_health, timeout_s):
             return problem
-        await self._relays.attach()
+        await self._relays.reattach()
         while _CLOCK.monotonic() < deadline_s:
             await self._relays.begin()
             current = self._relays.listeners.values()
@@ -250,19 +251,20 @@ class Explorer:
         if trial.step is None or self._scope.replays:
             return ""
         call = trial.step.call
-        if trial.failure == NO_REPLY and (HANG, f"{call.caller}/{call.callee}") in self._known:
+        if (
+            trial.failure == NO_REPLY
+            and (HANG, f"{call.caller}/{call.callee}") in self._first_trials
+        ):
             return f"{call.caller} already hung on another call to {call.callee}"
         return ""
 
-    async def _try(
-        self, trial: Trial, *, is_patient: bool = False, is_repeat: bool = False
-    ) -> Attempt:
-        attempt = await self._attempt(trial, is_patient=is_patient, is_repeat=is_repeat)
+    async def _try(self, trial: Trial, *, is_patient: bool = False) -> Attempt:
+        attempt = await self._attempt(trial, is_patient=is_patient)
         if self._judge.is_masked:
             await self._unmask(attempt)
         return attempt
 
-    async def _attempt(self, trial: Trial, *, is_patient: bool, is_repeat: bool) -> Attempt:
+    async def _attempt(self, trial: Trial, *, is_patient: bool) -> Attempt:
         """Try a failure, bring the application back, and check its data."""
         recording = self.exploration.recordings[trial.request]
         is_patient = is_patient or self._judge.needs_quiet
@@ -276,7 +278,7 @@ class Explorer:
             attempt.is_injected = False
         await self._recover(recording, attempt, is_patient=is_patient)
         await self._judge.observe(attempt)
-        self._drop_known_symptoms(attempt, is_repeat=is_repeat)
+        self._drop_known_symptoms(trial, attempt)
         self.exploration.attempts.append(attempt)
         self.exploration.masked_attempts += was_masked
         return attempt
@@ -319,17 +321,15 @@ class Explorer:
         stuck = await self._runner.find_stuck(recording, attempt, patience_s, with_workers=True)
         return stuck is None
 
-    def _drop_known_symptoms(self, attempt: Attempt, *, is_repeat: bool) -> None:
+    def _drop_known_symptoms(self, trial: Trial, attempt: Attempt) -> None:
         """Report a hang or a storm once for each link, however many of its calls show it."""
-        kept = []
-        for symptom in attempt.symptoms:
-            key = symptom.kind, symptom.subject
-            is_per_subject = symptom.kind in (HANG, STORM)
-            if is_repeat or self._scope.replays or not (is_per_subject and key in self._known):
-                kept.append(symptom)
-            if is_per_subject:
-                self._known.add(key)
-        attempt.symptoms = kept
+        attempt.symptoms = [
+            symptom
+            for symptom in attempt.symptoms
+            if symptom.kind not in (HANG, STORM)
+            or self._first_trials.setdefault((symptom.kind, symptom.subject), trial) == trial
+            or self._scope.replays
+        ]
 
     async def _confirm_slow_recoveries(self) -> None:
         """Find one failure for each service from which it never recovers. A leak may have built up over several trials."""
@@ -338,7 +338,7 @@ class Explorer:
             repeated = filter(None, map(Trial.as_repeated, trials))
             for trial in (*sorted(trials, key=lambda trial: not trial.is_repeated), *repeated):
                 self.activity = f"Checking whether {service or 'it'} recovers from {trial.spec}"
-                attempt = await self._attempt(trial, is_patient=False, is_repeat=False)
+                attempt = await self._attempt(trial, is_patient=False)
                 if any(symptom.kind == STUCK for symptom in attempt.symptoms):
                     break
 
@@ -365,7 +365,7 @@ class Explorer:
             await asyncio.sleep(self._scope.settle_s)
             changes.append(await self._judge.observe(control))
         self._judge.ignore(changes[0] & changes[1])
-        repeat = await self._attempt(trial, is_patient=True, is_repeat=True)
+        repeat = await self._attempt(trial, is_patient=True)
         await self._judge.await_repair(self._scope.settle_s, only_invariant=True)
         return any(symptom.kind == VIOLATED for symptom in self._judge.symptoms(repeat))
 
@@ -395,7 +395,7 @@ class Explorer:
                 return
             for number, trial in enumerate(suspects, 1):
                 self.activity = f"Repeating {number} of {len(suspects)}: {trial.spec}"
-                await self._try(trial, is_patient=True, is_repeat=True)
+                await self._try(trial, is_patient=True)
 
     async def _conclude(self) -> None:
         self.activity = "Waiting for background work to repair the data"

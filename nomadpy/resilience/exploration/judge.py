@@ -75,7 +75,7 @@ class Judge:
         """Return whether the problems went away within `patience_s` of the attempts that they are blamed on."""
         started_s = _CLOCK.monotonic()
         while True:
-            suspects = [attempt for attempt in self._attempts if self.symptoms(attempt)]
+            suspects = self.suspects()
             if not (self.is_masked if only_invariant else suspects or self.error):
                 return True
             times_s = [self._observed_s[attempt] for attempt in suspects]
@@ -92,6 +92,10 @@ class Judge:
             attempt.symptoms += self.symptoms(attempt)
         self._attempts = []
         return remaining
+
+    def suspects(self) -> list[Attempt]:
+        """Return the attempts that have a problem now."""
+        return [attempt for attempt in self._attempts if self.symptoms(attempt)]
 
     def all_symptoms(self) -> list[Symptom]:
         """Return the problems of all attempts."""

@@ -18,6 +18,8 @@ from nomadpy.resilience.exploration.preview import Preview
 
 _START_S = 30.0
 _CONFIRM_S = 10.0
+_REATTACH_S = 60.0
+_RETRY_S = 1.0
 _DECODER = msgspec.json.Decoder(Event)
 
 
@@ -31,6 +33,7 @@ class Relays:
 
     sightings: the current window's exchanges. is_late: set this once the request has its response. listeners: each
     allocation's service and its number of open ports, as of the latest window. losses: counts the relays that have ended.
+    is_complete: whether none has ended since the last `attach` that succeeded.
     """
 
     def __init__(self, preview: Preview) -> None:
@@ -43,9 +46,11 @@ class Relays:
         self.is_late = False
         self.listeners: dict[str, tuple[str, int]] = {}
         self.losses = 0
+        self.is_complete = False
 
     async def attach(self) -> set[str]:
         """Start the relays that are missing. Return the services that had connections, which are now reset."""
+        losses = self.losses
         running = await asyncio.to_thread(self._preview.refresh)
         missing = {alloc: name for alloc, name in running.items() if alloc not in self._relays}
         openings = (asyncio.to_thread(_open, self._preview.client, alloc) for alloc in missing)
@@ -64,7 +69,19 @@ class Relays:
                     reset.add(service)
         if errors:
             raise CliError("\n".join(errors))
+        self.is_complete = self.losses == losses
         return reset
+
+    async def reattach(self) -> None:
+        """Like `attach`, but wait for an allocation that is being replaced, or an agent that restarts."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_REATTACH_S):
+                while True:
+                    with contextlib.suppress(CliError):
+                        await self.attach()
+                        return
+                    await asyncio.sleep(_RETRY_S)
+        await self.attach()
 
     async def begin(
         self, markers: Iterable[bytes] = (), caller: str = "", rule: Rule | None = None
@@ -132,6 +149,7 @@ class Relays:
         self._unconfirmed.discard(alloc_id)
         self.listeners.pop(alloc_id, None)
         self.losses += 1
+        self.is_complete = False
 
 
 def _open(shared: Client, alloc_id: str) -> tuple[WebSocket, Ready]:

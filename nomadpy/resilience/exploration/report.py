@@ -39,9 +39,12 @@ def judged(exploration: Exploration) -> tuple[int, str]:
         )
     if exploration.is_replay and len(tried) < len(exploration.trials):
         return NOT_INJECTED, f"Tried only {scope}, because the others did not happen again."
+    verdict = f"Tried {scope}, and the application handled them."
     if findings:
-        return 0, f"Tried {scope}, with {counted(len(findings), 'warning')} and no other finding."
-    return 0, f"Tried {scope}, and the application handled them."
+        verdict = f"Tried {scope}, with {counted(len(findings), 'warning')} and no other finding."
+    if remaining := len(set(exploration.trials) - tried.keys()):
+        verdict += f" It did not try {remaining} more."
+    return 0, verdict
 
 
 def diagram_of(finding: Finding) -> list[str]:
@@ -99,6 +102,10 @@ def _omission_lines(exploration: Exploration) -> list[str]:
 def _notes(exploration: Exploration) -> list[str]:
     """Return what limits the verdict."""
     notes = [f"Seen once, but not when repeated: {f.sentence}" for f in exploration.unconfirmed()]
+    if specs := dict.fromkeys(a.trial.spec for a in exploration.suspects if a.trial):
+        notes.append(
+            f"The data was still wrong after these, but the run ended first: {'; '.join(specs)}."
+        )
     if exploration.masked_attempts and exploration.damage:
         notes.append(
             "After the invariant first failed, later failures were judged by changes in its output. "

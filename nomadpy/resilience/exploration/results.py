@@ -59,7 +59,8 @@ class Exploration:
     """The record of an exploration.
 
     trials: those that were planned. damage: every problem with the data, whatever caused it. masked_attempts: how many began
-    while the invariant was already failing. error: why it ended early.
+    while the invariant was already failing. error: why it ended early. suspects: the attempts whose damage
+    had not been judged by then.
     """
 
     is_replay: bool = False
@@ -72,6 +73,7 @@ class Exploration:
     damage: list[Symptom] = field(default_factory=list)
     masked_attempts: int = 0
     error: str = ""
+    suspects: list[Attempt] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     _skipped: dict[Trial, str] = field(default_factory=dict)
 
@@ -113,7 +115,7 @@ class Exploration:
         suspects = {}
         for trial, attempts in self.tried().items():
             kinds = _kinds(attempt.symptoms + data_symptoms(attempt) for attempt in attempts)
-            if len(attempts) < max_attempts and max(kinds.values(), default=0) == 1:
+            if len(attempts) < max_attempts and 1 in kinds.values():
                 suspects[trial] = HANG in kinds
         return sorted(suspects, key=suspects.__getitem__)
 
@@ -131,7 +133,7 @@ class Exploration:
     def findings(self) -> list[Finding]:
         """Return what happened twice, or once in a replay. Failures of one call with the same outcome share a finding."""
         groups: dict[object, Finding] = {}
-        for finding in self._findings(1 if self.is_replay else 2):
+        for finding in self._findings():
             trial = finding.trial
             outcome = tuple((s.kind, shape_of(s.text)) for s in finding.symptoms)
             was_resent = finding.reaction.endswith("again")
@@ -142,17 +144,23 @@ class Exploration:
 
     def unconfirmed(self) -> list[Finding]:
         """Return what happened only once, unless a finding explains it."""
-        confirmed = self._findings(1 if self.is_replay else 2)
-        trials = {finding.trial for finding in confirmed}
-        subjects = {(s.kind, s.subject) for f in confirmed for s in f.symptoms if s.subject}
-        return [
-            finding
-            for finding in self._findings(1)
-            if finding.trial not in trials
-            and not subjects.issuperset((s.kind, s.subject) for s in finding.symptoms)
-        ]
+        confirmed = self._findings()
+        explained = {(s.kind, s.subject or f.trial) for f in confirmed for s in f.symptoms}
+        unconfirmed = []
+        for trial, attempts in self.tried().items():
+            for attempt in attempts:
+                rest = [
+                    s for s in attempt.symptoms if (s.kind, s.subject or trial) not in explained
+                ]
+                if rest:
+                    unconfirmed.append(
+                        Finding(trial, attempt, rest, self.recordings[trial.request])
+                    )
+                    break
+        return unconfirmed
 
-    def _findings(self, min_sightings: int) -> list[Finding]:
+    def _findings(self) -> list[Finding]:
+        min_sightings = 1 if self.is_replay else 2
         findings = []
         for trial, attempts in self.tried().items():
             counts = _kinds(attempt.symptoms for attempt in attempts)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import itertools
 import math
@@ -52,6 +51,7 @@ _HANG_MARGIN_S = 1.0
 _MIN_WAIT_S = 2.0
 _REPEATS_S = 2.0
 _STEADY = 3
+_MAX_REATTACHMENTS = 10
 _CLOCK = SystemClock()
 
 
@@ -137,19 +137,22 @@ class Runner:
         deadline_s = _CLOCK.monotonic() + patience_s
         is_repeated = attempt.trial is not None and attempt.trial.is_repeated
         needed = _STEADY if is_repeated else 1
+        reattachments = 0
         while needed:
-            losses = self._relays.losses
             stuck = await self._stuck_service(recording, attempt, with_workers=with_workers)
-            if stuck is None and losses == self._relays.losses:
+            if stuck is None and self._relays.is_complete:
                 needed -= 1
                 continue
-            if stuck is not None and _CLOCK.monotonic() > deadline_s:
+            if not self._relays.is_complete:
+                deadline_s = _CLOCK.monotonic() + patience_s + self._timeout_s
+                if (reattachments := reattachments + 1) > _MAX_REATTACHMENTS:
+                    raise CliError("The relays keep ending. Check the agents' logs.")
+            elif _CLOCK.monotonic() > deadline_s:
                 return stuck
             needed = _STEADY
             await asyncio.sleep(_QUIET_S)
-            # An allocation that is being replaced can disappear before its relay starts.
-            with contextlib.suppress(CliError):
-                await self._relays.attach()
+            # A replacement allocation has no relay yet.
+            await self._relays.reattach()
         return None
 
     async def _stuck_service(

@@ -164,6 +164,20 @@ def test_traffic_flows_after_the_relays_or_the_command_are_killed(site, tmp_path
     app.cli("down", "-v", "-preview", re.search("chaos-[0-9a-f]{8}", job)[0])
 
 
+@pytest.mark.long
+def test_an_exploration_continues_after_its_relays_are_killed(site, tmp_path):
+    app = checkout(site, tmp_path / "resumed", ("] += 1", "] = 1"))
+    with app.started("chaos", "-explore", "-json", *ORDERS) as command:
+        for line in command.stdout:
+            if "makes 1 call" in line:
+                break
+        for pid in relays(site):
+            os.kill(pid, signal.SIGKILL)
+        printed = command.stdout.read()
+        assert command.wait() == 0, printed
+    assert 'Tried 8 failures of 1 call, and the application handled them."' in printed
+
+
 @pytest.fixture(scope="module")
 def debian(tmp_path_factory):
     return unpack_debian(tmp_path_factory.mktemp("debian"))
