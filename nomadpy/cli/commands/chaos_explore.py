@@ -51,7 +51,9 @@ def run(call: Call, typed: Mapping[str, object]) -> int:
     exploration = explorer.exploration
 
     def replay_command(spec: str) -> str:
-        return format_command(call.client.settings, "chaos", preparation.replay_words(spec, typed))
+        words = preparation.replay_words(spec, typed)
+        command = format_command(call.client.settings, "chaos", words)
+        return f"{command}  # Fill in each ..., which may be secret." if "..." in words else command
 
     try:
         if not (call.wants_data and call.formatted(report.as_json(exploration))):

@@ -244,7 +244,7 @@ class Explorer:
                 continue
             self.activity = f"Failure {number} of {len(trials)}: {trial.spec}"
             for _ in range(MAX_ATTEMPTS):
-                if (await self._try(trial, is_patient=bool(self._scope.replays))).is_injected:
+                if (await self._try(trial, is_evidence=bool(self._scope.replays))).is_injected:
                     break
 
     def _reason_to_skip(self, trial: Trial) -> str:
@@ -258,18 +258,20 @@ class Explorer:
             return f"{call.caller} already hung on another call to {call.callee}"
         return ""
 
-    async def _try(self, trial: Trial, *, is_patient: bool = False) -> Attempt:
-        attempt = await self._attempt(trial, is_patient=is_patient)
+    async def _try(self, trial: Trial, *, is_evidence: bool = False) -> Attempt:
+        attempt = await self._attempt(trial, is_evidence=is_evidence)
         if self._judge.is_masked:
             await self._unmask(attempt)
         return attempt
 
-    async def _attempt(self, trial: Trial, *, is_patient: bool) -> Attempt:
+    async def _attempt(self, trial: Trial, *, is_evidence: bool) -> Attempt:
         """Try a failure, bring the application back, and check its data."""
         recording = self.exploration.recordings[trial.request]
-        is_patient = is_patient or self._judge.needs_quiet
+        is_patient = is_evidence or self._judge.needs_quiet
         was_masked, losses = self._judge.is_masked, self._relays.losses
-        attempt = await self._runner.run(recording, trial, is_patient=is_patient)
+        attempt = await self._runner.run(
+            recording, trial, is_patient=is_patient, is_evidence=is_evidence
+        )
         if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
             await asyncio.sleep(_POLL_S)
             await self._await_start(self._scope.settings.recovery_timeout_s)
@@ -338,7 +340,7 @@ class Explorer:
             repeated = filter(None, map(Trial.as_repeated, trials))
             for trial in (*sorted(trials, key=lambda trial: not trial.is_repeated), *repeated):
                 self.activity = f"Checking whether {service or 'it'} recovers from {trial.spec}"
-                attempt = await self._attempt(trial, is_patient=False)
+                attempt = await self._attempt(trial, is_evidence=False)
                 if any(symptom.kind == STUCK for symptom in attempt.symptoms):
                     break
 
@@ -365,7 +367,7 @@ class Explorer:
             await asyncio.sleep(self._scope.settle_s)
             changes.append(await self._judge.observe(control))
         self._judge.ignore(changes[0] & changes[1])
-        repeat = await self._attempt(trial, is_patient=True)
+        repeat = await self._attempt(trial, is_evidence=True)
         await self._judge.await_repair(self._scope.settle_s, only_invariant=True)
         return any(symptom.kind == VIOLATED for symptom in self._judge.symptoms(repeat))
 
@@ -395,7 +397,7 @@ class Explorer:
                 return
             for number, trial in enumerate(suspects, 1):
                 self.activity = f"Repeating {number} of {len(suspects)}: {trial.spec}"
-                await self._try(trial, is_patient=True)
+                await self._try(trial, is_evidence=True)
 
     async def _conclude(self) -> None:
         self.activity = "Waiting for background work to repair the data"

@@ -96,8 +96,13 @@ class Runner:
         recording.steps, recording.varying = repeatable(recordings)
         return recording
 
-    async def run(self, recording: Recording, trial: Trial, *, is_patient: bool) -> Attempt:
-        """Try a failure. is_patient: whether to wait for all background work. Raises CliError."""
+    async def run(
+        self, recording: Recording, trial: Trial, *, is_patient: bool, is_evidence: bool
+    ) -> Attempt:
+        """Try a failure. Raises CliError.
+
+        is_patient: whether to wait for the usual background work. is_evidence: whether a finding may show this attempt.
+        """
         attempt = Attempt(trial)
         self._select(recording)
         if trial.step is None:
@@ -111,7 +116,10 @@ class Runner:
         first_s = _CLOCK.monotonic() - started_s
         if trial.is_repeated:
             await self._await_quiet(_RETRIES_S / 2 if trial.step.is_late else _QUIET_S, _RETRIES_S)
-        elif is_patient:
+        elif is_evidence and trial.step.is_late:
+            # Nothing waits for a worker's retry, which the diagram should show.
+            await self._await_quiet(max(_RETRIES_S, self._gap_s(recording)), self._timeout_s)
+        elif is_patient or is_evidence:
             await self._await_quiet(self._gap_s(recording), self._timeout_s)
         elif trial.step.is_late:
             await self._await_quiet(_QUIET_S, _RETRIES_S)
