@@ -1,6 +1,7 @@
 """`chaos -explore` on the reference applications, across three hosts. Each finding is confirmed without a relay."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -9,6 +10,7 @@ from tests.support.drill.reference_applications import Django, OnCluster, WordPr
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
+HANG_S = 11
 OPTIONS = {"write": "POST /items?number=$CHAOS_ID", "verify": "GET /items", "verify-timeout": "10s"}
 INSTALL = (
     "POST /wp-admin/install.php?step=2 weblog_title=Shop&user_name=owner&admin_email=owner@example.org"
@@ -27,18 +29,38 @@ def explore(application, *, fails, **options):
     """Return the kinds of each finding, by the failure that replays it."""
     application.build_images(application.platform.laptop.host)
     (application.directory / "nomadpy-chaos.yaml").write_text(json.dumps(OPTIONS | options))
-    application.type_in("chaos -explore -json > result.json", fails=fails)
-    result = json.loads((application.directory / "result.json").read_text())
-    print(json.dumps(result, indent=1))
+    printed = application.type_in("chaos -explore -json", fails=fails)
+    result, _ = json.JSONDecoder().raw_decode(printed[printed.index("\n{") + 1 :])
     assert not result["Unconfirmed"]
     return {finding["Replay"]: finding["Kinds"] for finding in result["Findings"]}
 
 
+def check_missing_timeouts(application, findings, links):
+    """Deploy the application, and see a request wait for as long as Docker pauses each of the links' callees."""
+    hangs = {
+        spec.partition("=")[2].split()[0] for spec, kinds in findings.items() if "hang" in kinds
+    }
+    assert hangs == links
+    application.deploy()
+    for link in links:
+        host, container = application.container(link.partition("/")[2])
+        host.run(f"docker pause {container}")
+        with ThreadPoolExecutor() as pool:
+            writing = pool.submit(application.write)
+            try:
+                with pytest.raises(TimeoutError):
+                    writing.result(HANG_S)
+            finally:
+                host.run(f"docker unpause {container}")
+
+
 def test_django_only_lacks_timeouts(platform):
-    findings = explore(Django(platform), fails=False)
-    print(findings)
+    django = Django(platform)
+    findings = explore(django, fails=False)
+    check_missing_timeouts(django, findings, {"nginx/web", "web/db"})
 
 
 def test_wordpress_stores_a_post_twice_when_a_reply_is_lost(platform):
-    findings = explore(WordPress(platform), fails=True, setup=INSTALL)
-    print(findings)
+    wordpress = WordPress(platform)
+    findings = explore(wordpress, fails=True, setup=INSTALL)
+    check_missing_timeouts(wordpress, findings, {"nginx/wordpress", "wordpress/db"})

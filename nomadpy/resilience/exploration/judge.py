@@ -56,7 +56,7 @@ class Judge:
         return bool(self._failure)
 
     async def observe(self, attempt: Attempt) -> set[str]:
-        """Check the data after an attempt. Return the shapes that grew in the invariant's output."""
+        """Check the data after an attempt. Return the shapes that changed in the invariant's output."""
         if attempt not in self._attempts[-1:]:
             self._attempts.append(attempt)
         self._observed_s[attempt] = _CLOCK.monotonic()

@@ -69,6 +69,8 @@ class Trial(NamedTuple):
         if label in (protocols.CONNECT, protocols.OPAQUE):
             noun = "a login" if label == protocols.CONNECT else "a call"
             label = f"{noun} from {self.step.call.caller}"
+            if self.failure != DROP:
+                label += f" to {self.step.call.callee}"
         single = self.failure.removeprefix(f"{REPEAT}-")
         text = _CLAUSES[single].format(**self.step.call._asdict() | {"label": label})
         return text if single == self.failure else f"{text} many times"

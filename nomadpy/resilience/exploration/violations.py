@@ -37,7 +37,7 @@ class Violations(Generic[Owner]):
         """The shapes of fragments that change without a failure, such as a time or a total."""
 
     def update(self, output: str, current: Owner, by_id: Mapping[int, Owner]) -> set[str]:
-        """Record the latest output, which is "" if the invariant holds. Return the shapes that grew or appeared.
+        """Record the latest output, which is "" if the invariant holds. Return the shapes that changed or appeared.
 
         current: the latest attempt, which is blamed for whatever names no ID.
         """
@@ -47,25 +47,24 @@ class Violations(Generic[Owner]):
                 fragments = filter(None, map(str.strip, _SEPARATOR.split(line)))
                 lines.update(dict.fromkeys(fragments, line.strip()[:_MAX_TEXT]))
         gone = {shape_of(text): text for text in self._owners if text not in lines}
-        owners, grown = {}, set[str]()
+        owners = {}
         for text in list(lines)[:MAX_FRAGMENTS]:
             shape = shape_of(text)
             if text in self._owners:
                 owners[text] = self._owners[text]
             elif (previous := gone.pop(shape, None)) is None:
                 owners[text] = [current]
-                grown.add(shape)
             elif shape in self.noise:
                 owners[text] = self._owners[previous]
             elif _total(text) < _total(previous):
                 owners[text] = self._owners[previous][:-1] or self._owners[previous]
             else:
                 owners[text] = [*self._owners[previous], current]
-                grown.add(shape)
+        changed = set(map(shape_of, owners.keys() - self._owners.keys()))
         self._owners = owners
         self._lines = lines
         self.names_ids = self.names_ids or bool(self._named)
-        return grown
+        return changed
 
     def diagnosis(self, owner: Owner) -> str:
         """Return the line that the latest output has for an attempt, or "" if it is not to blame."""

@@ -158,6 +158,12 @@ def test_a_part_of_the_output_that_always_changes_blames_nobody():
     assert blamed(outputs, noise=["checked #"]) == [1, 3]
 
 
+def test_a_time_in_the_output_counts_as_changed_even_if_its_fraction_goes_down():
+    violations = Violations()
+    violations.update("at 7.9, 1 bad", 1, {})
+    assert violations.update("at 8.1, 1 bad", 2, {}) == {"at #"}
+
+
 def explored(*symptom_lists, is_replay=False, is_injected=True):
     recorded = steps(seen(ORDER), seen(CHARGE, 1))
     trial = Trial("POST /<buy>", "lose-reply", recorded[1])
