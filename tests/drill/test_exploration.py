@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.drill.default_site import default_site
 from tests.support.drill.reference_applications import Django, OnCluster, WordPress
+from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -54,6 +55,25 @@ def check_missing_timeouts(application, findings, links):
                 host.run(f"docker unpause {container}")
 
 
+def copies_after_a_reset(wordpress):
+    """Slow down the INSERT with a trigger, have the kernel abort its connection, and count the posts."""
+
+    def sql(statement):
+        host, container = wordpress.container("db")
+        return host.run(f'docker exec {container} mariadb -N wordpress -e "{statement}"').strip()
+
+    sql("CREATE TRIGGER slow AFTER INSERT ON wp_posts FOR EACH ROW SET @slept = SLEEP(4)")
+    host, container = wordpress.container("wordpress")
+    pid = host.run(f"docker inspect -f '{{{{.State.Pid}}}}' {container}").strip()
+    sleeping = "SELECT id FROM information_schema.processlist WHERE state = 'User sleep'"
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(wordpress.request, "POST", "/items?number=777")
+        wait(lambda: sql(sleeping), "the INSERT")
+        host.run(f"nsenter -t {pid} -n ss --kill dport = :3306")
+        writing.result()
+    return int(sql("SELECT count(*) FROM wp_posts WHERE post_title = '777'"))
+
+
 def test_django_only_lacks_timeouts(platform):
     django = Django(platform)
     findings = explore(django, fails=False)
@@ -64,3 +84,6 @@ def test_wordpress_stores_a_post_twice_when_a_reply_is_lost(platform):
     wordpress = WordPress(platform)
     findings = explore(wordpress, fails=True, setup=INSTALL)
     check_missing_timeouts(wordpress, findings, {"nginx/wordpress", "wordpress/db"})
+    duplicates = [spec for spec, kinds in findings.items() if "duplicated-write" in kinds]
+    assert "lose-reply=wordpress/db INSERT wp_posts" in duplicates
+    assert copies_after_a_reset(wordpress) == 2
