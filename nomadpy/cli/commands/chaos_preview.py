@@ -67,6 +67,8 @@ def temporary_preview(call: Call, options: Options) -> Iterator[TemporaryPreview
         remove_preview(call.client, stack, branch)
         deploy()
 
+    down = format_command(call.client.settings, "down", ["-v", "-preview", branch])
+    warn(f"Deploying a preview. If this command is killed, remove it with: {down}")
     try:
         deploy()
         services = Services(call.client, stack, sandbox, original_stack(sources))
@@ -77,8 +79,7 @@ def temporary_preview(call: Call, options: Options) -> Iterator[TemporaryPreview
             raise CliError("Interrupted.", status=INTERRUPTED) from error
         raise
     finally:
-        down = format_command(call.client.settings, "down", ["-v", "-preview", branch])
-        warn(f"Removing the preview. If this is interrupted, run: {down}")
+        warn("Removing the preview.")
         try:
             remove_preview(call.client, stack, branch)
             warn(f'Preview "{stack}" is down.')

@@ -72,8 +72,10 @@ async def _run(target: Target, stream: Stream) -> None:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             for end in ends:
                 end.cancel()
-    except* NomadError as errors:
-        raise errors.exceptions[0] from None
+    except ExceptionGroup as errors:
+        if isinstance(errors.exceptions[0], NomadError):
+            raise errors.exceptions[0] from None
+        raise
     finally:
         process.stdin.close()
         await _await_exit(process)

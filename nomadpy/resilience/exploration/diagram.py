@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nomadpy.faults.relay.messages import DROP, HOLD, LOSE_REPLY, NO_REPLY, SHORT_REPLY
+from nomadpy.faults.relay.messages import DROP, LOSE_REPLY, NO_REPLY, SHORT_REPLY
 from nomadpy.resilience.exploration.calls import Call, Step
+from nomadpy.resilience.exploration.trials import KILL, KILL_BEFORE
 
 MAX_ROWS = 24
 _CLIENT = "client"
 _MIN_COLUMN = 6
 _MARKS = {
     DROP: "never arrived",
-    HOLD: "held back",
+    KILL: "arrived, and the caller was killed",
+    KILL_BEFORE: "the caller was killed first",
     LOSE_REPLY: "reply lost",
     SHORT_REPLY: "reply cut short",
     NO_REPLY: "no reply",
@@ -26,9 +28,16 @@ class _Row(NamedTuple):
     times: int = 1
 
 
-def diagram(request: str, entry: str, response: str, steps: Sequence[Step]) -> list[str]:
-    """Return the lines. A failed call ends in an X. entry: the service that got the request, if known."""
+def diagram(
+    request: str, entry: str, response: str, steps: Sequence[Step], failure: str = ""
+) -> list[str]:
+    """Return the lines. A failed call ends in an X. entry: the service that got the request, if known.
+
+    failure: the trial's, because to a relay a kill is only a stalled call.
+    """
     rows = _merged([_Row(step.call, step.sighting.exchange.failure) for step in steps])
+    if failure in (KILL, KILL_BEFORE):
+        rows = [row._replace(failure=failure) if row.failure else row for row in rows]
     entry = entry or (rows[0].call.caller if rows else "application")
     rows.insert(0, _Row(Call(_CLIENT, entry, f"{request} ({response or 'succeeded'})")))
     shown, skipped_at = _window(rows)

@@ -82,6 +82,8 @@ class Explorer:
         self._first_trials: dict[tuple[str, str], Trial] = {}
         self._is_invariant_informative: bool | None = None
         self._slow_recoveries: dict[str, dict[Trial, None]] = {}
+        self._late_damage_s = max(scope.settle_s, scope.patience_s / 3)
+        self._last_attempt_s = 0.0
         self._awaits_recovery = bool(scope.replays)
         self.activity = "Starting the relays"
         self.exploration = Exploration(is_replay=bool(scope.replays))
@@ -274,13 +276,14 @@ class Explorer:
         )
         if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
             await asyncio.sleep(_POLL_S)
-            await self._await_start(self._scope.settings.recovery_timeout_s)
+            await self._await_start(_START_S)
         elif self._relays.losses > losses:
             # A relay that ends takes its connections with it, which is a second fault.
             attempt.is_injected = False
         await self._recover(recording, attempt, is_patient=is_patient)
         await self._judge.observe(attempt)
         self._drop_known_symptoms(trial, attempt)
+        self._last_attempt_s = _CLOCK.monotonic()
         self.exploration.attempts.append(attempt)
         self.exploration.masked_attempts += was_masked
         return attempt
@@ -387,9 +390,11 @@ class Explorer:
 
     async def _repeat_suspects(self) -> None:
         for round_number in range(1, MAX_ATTEMPTS + 1):
-            await asyncio.sleep(self._scope.settle_s)
-            await self._judge.review()
-            suspects = self.exploration.unconfirmed_trials(self._judge.symptoms, MAX_ATTEMPTS)
+            for wait_s in (self._scope.settle_s, self._late_damage_s):
+                await self._review(wait_s)
+                suspects = self.exploration.unconfirmed_trials(self._judge.symptoms, MAX_ATTEMPTS)
+                if suspects:
+                    break
             if round_number > 1 and self._judge.has_global_invariant:
                 # Damage that appears late is first blamed on a later attempt.
                 suspects += self.exploration.predecessors(suspects)
@@ -399,10 +404,16 @@ class Explorer:
                 self.activity = f"Repeating {number} of {len(suspects)}: {trial.spec}"
                 await self._try(trial, is_evidence=True)
 
+    async def _review(self, wait_s: float) -> None:
+        """Check the data of all attempts, once the last one is `wait_s` old."""
+        if self._scope.settings.ledger or self._scope.settings.invariant:
+            self.activity = "Waiting for late retries"
+            await asyncio.sleep(self._last_attempt_s + wait_s - _CLOCK.monotonic())
+            await self._judge.review()
+
     async def _conclude(self) -> None:
+        await self._review(self._late_damage_s)
         self.activity = "Waiting for background work to repair the data"
-        await asyncio.sleep(self._scope.settle_s)
-        await self._judge.review()
         await self._judge.await_repair(self._scope.patience_s)
         if self._judge.error:
             raise CliError(f"-verify keeps failing ({self._judge.error}), so there is no verdict.")

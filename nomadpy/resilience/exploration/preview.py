@@ -83,32 +83,48 @@ class Preview:
                     return "; ".join(f"{name}: {reason}" for name, reason in unhealthy.items())
         return ""
 
-    def kill(self, alloc_id: str) -> None:
-        """Send SIGKILL to an allocation's tasks."""
+    def kill(self, name: str, alloc_id: str) -> None:
+        """Send SIGKILL to the tasks of a service's allocation, and start them again without a delay."""
         with self._connection() as client:
+            allocs = allocations(client, self._services[name])
+            before = {a.id: (name, _restart_counts(a)) for a in allocs if a.id == alloc_id}
             _send_sigkill(client, alloc_id)
+            self._await_restarts(client, before)
 
     def restart(self, names: Iterable[str]) -> None:
-        """Restart services without their grace periods, and replace those that have failed."""
+        """Restart services without their grace periods or restart delays, and replace those that have failed."""
         with self._connection() as client:
-            before, dead = {}, []
+            before, failed = {}, []
             for name in names:
-                running = list(filter(is_running, allocations(client, self._services[name])))
-                if len(running) < self._services[name].replicas:
-                    dead.append(name)
+                service = self._services[name]
+                allocs = list(filter(_is_live, allocations(client, service)))
+                if len(allocs) < service.replicas:
+                    failed.append(name)
                     continue
-                for alloc in running:
-                    before[alloc.id] = (name, _starts(alloc))
-                    client.put(f"/v1/client/allocation/{alloc.id}/restart", {}, doing="restarting")
-                    _send_sigkill(client, alloc.id)
-            deadline_s = _CLOCK.monotonic() + _REQUEST_S
-            while before and _CLOCK.monotonic() < deadline_s and not self.halt.wait(_POLL_S):
-                for name in {name for name, _ in before.values()}:
-                    for alloc in allocations(client, self._services[name]):
-                        if alloc.id in before and _has_restarted(alloc, before[alloc.id][1]):
-                            del before[alloc.id]
-        if dead and (error := self._application.repair(dead, self.halt)):
+                for alloc in allocs:
+                    before[alloc.id] = name, _restart_counts(alloc)
+                    if _restart_counts(alloc):
+                        _request_restart(client, alloc.id, all_tasks=False)
+                        _send_sigkill(client, alloc.id)
+            self._await_restarts(client, before)
+        if failed and (error := self._application.repair(failed, self.halt)):
             raise CliError(error)
+
+    def _await_restarts(
+        self, client: Client, before: Mapping[str, tuple[str, Mapping[str, int]]]
+    ) -> None:
+        """before: each allocation's service, and the restart counts of the tasks that were running."""
+        pending, hurried = set(before), set[str]()
+        deadline_s = _CLOCK.monotonic() + _REQUEST_S
+        while pending and _CLOCK.monotonic() < deadline_s and not self.halt.wait(_POLL_S):
+            names = {before[alloc_id][0] for alloc_id in pending}
+            allocs = [a for name in names for a in allocations(client, self._services[name])]
+            for alloc in (alloc for alloc in allocs if alloc.id in pending):
+                if not _is_live(alloc) or _has_restarted(alloc, before[alloc.id][1]):
+                    pending.remove(alloc.id)
+                elif _is_backing_off(alloc) and alloc.id not in hurried:
+                    hurried.add(alloc.id)
+                    _request_restart(client, alloc.id, all_tasks=True)
 
     def volume_obstacles(self) -> dict[str, str]:
         """Return each service that writes to a volume, and why that cannot be filled, or ""."""
@@ -149,24 +165,39 @@ def _volume_full(service: Service) -> ServiceFaultSpec:
 
 
 def _send_sigkill(client: Client, alloc_id: str) -> None:
+    _order(client, f"/v1/client/allocation/{alloc_id}/signal", {"Signal": "SIGKILL"})
+
+
+def _request_restart(client: Client, alloc_id: str, *, all_tasks: bool) -> None:
+    _order(client, f"/v1/client/allocation/{alloc_id}/restart", {"AllTasks": all_tasks})
+
+
+def _order(client: Client, path: str, body: Mapping[str, object]) -> None:
     try:
-        path = f"/v1/client/allocation/{alloc_id}/signal"
-        client.put(path, {"Signal": "SIGKILL"}, doing="killing the task")
+        client.put(path, body, doing="restarting a service")
     except ApiError as error:
         # The task may have exited in the meantime.
         if error.code in (401, 403):
             raise
 
 
-def _starts(alloc: AllocationListStub) -> dict[str, int]:
+def _is_live(alloc: AllocationListStub) -> bool:
+    return alloc.desired_status == "run" and alloc.client_status in ("pending", "running")
+
+
+def _restart_counts(alloc: AllocationListStub) -> dict[str, int]:
     states = (alloc.task_states or {}).items()
     return {task: state.restarts for task, state in states if state.state == "running"}
 
 
 def _has_restarted(alloc: AllocationListStub, before: Mapping[str, int]) -> bool:
-    now = _starts(alloc)
-    is_over = alloc.client_status not in ("pending", "running")
-    return is_over or all(now.get(task, 0) > restarts for task, restarts in before.items())
+    now = _restart_counts(alloc)
+    return bool(now) and all(now.get(task, 0) > count for task, count in before.items())
+
+
+def _is_backing_off(alloc: AllocationListStub) -> bool:
+    last_events = (state.events[-1] for state in (alloc.task_states or {}).values() if state.events)
+    return any(event.type == "Restarting" and event.start_delay for event in last_events)
 
 
 def _has_network(service: Service) -> bool:

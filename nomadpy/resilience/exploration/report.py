@@ -51,7 +51,7 @@ def diagram_of(finding: Finding) -> list[str]:
     """Return the diagram of the attempt that showed a finding."""
     request, attempt = finding.recording.request, finding.attempt
     steps = attempt.steps if finding.trial.step else finding.recording.steps
-    return diagram(request.name, request.entry, attempt.response, steps)
+    return diagram(request.name, request.entry, attempt.response, steps, finding.trial.failure)
 
 
 def finding_lines(finding: Finding, replay: ReplayCommand) -> list[str]:

@@ -212,7 +212,7 @@ class Runner:
             await self._relays.wait_for(lambda: self._failed() or sending.done(), limit_s)
             await self._relays.wait_for(self._failed, self._wait_s(recording))
             if (failed := self._failed()) and trial.failure in (KILL, KILL_BEFORE):
-                await asyncio.to_thread(self._preview.kill, failed.alloc_id)
+                await asyncio.to_thread(self._preview.kill, failed.call.caller, failed.alloc_id)
             elif failed and trial.failure == NO_REPLY:
                 await self._watch_stalled_call(recording, attempt, sending)
         attempt.response = sending.result()

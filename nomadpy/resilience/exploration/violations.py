@@ -31,6 +31,7 @@ class Violations(Generic[Owner]):
         self._named: dict[Owner, str] = {}
         self._owners: dict[str, list[Owner]] = {}
         self._lines: dict[str, str] = {}
+        self._first_lines: dict[tuple[Owner, str], str] = {}
         self.names_ids = False
         """Whether the output has ever named a request."""
         self.noise: set[str] = set()
@@ -61,19 +62,21 @@ class Violations(Generic[Owner]):
             else:
                 owners[text] = [*self._owners[previous], current]
         changed = set(map(shape_of, owners.keys() - self._owners.keys()))
+        for text in owners.keys() - self._owners.keys():
+            self._first_lines.setdefault((owners[text][-1], shape_of(text)), lines[text])
         self._owners = owners
         self._lines = lines
         self.names_ids = self.names_ids or bool(self._named)
         return changed
 
     def diagnosis(self, owner: Owner) -> str:
-        """Return the line that the latest output has for an attempt, or "" if it is not to blame."""
+        """Return "" unless an attempt is to blame for the latest output, or else the line with which that began."""
         if owner in self._named:
             return self._named[owner]
         for text, owners in reversed(self._owners.items()):
             # A fragment that also changes with named IDs is their heading or total, whose timing adds nothing.
             if owner in owners and self._named.keys().isdisjoint(owners):
-                return self._lines[text]
+                return self._first_lines.get((owner, shape_of(text)), self._lines[text])
         return ""
 
     def _attribute_by_id(self, line: str, by_id: Mapping[int, Owner]) -> bool:

@@ -158,6 +158,13 @@ def test_a_part_of_the_output_that_always_changes_blames_nobody():
     assert blamed(outputs, noise=["checked #"]) == [1, 3]
 
 
+def test_a_count_is_quoted_as_it_was_after_the_attempt():
+    violations = Violations()
+    for attempt in (1, 2, 3):
+        violations.update(f"{attempt} bad", attempt, {})
+    assert violations.diagnosis(2) == "2 bad"
+
+
 def test_a_time_in_the_output_counts_as_changed_even_if_its_fraction_goes_down():
     violations = Violations()
     violations.update("at 7.9, 1 bad", 1, {})

@@ -103,6 +103,16 @@ def test_a_saved_replay_fails_until_the_bug_is_fixed(site, tmp_path):
 
 
 @pytest.mark.long
+def test_a_replay_waits_for_a_retry_that_comes_seconds_later(site, tmp_path):
+    later = (
+        "__import__('threading').Timer(5, call_bank, ['POST', f'/charge?{order}']).start(); break"
+    )
+    app = checkout(site, tmp_path / "later", ("continue", later))
+    result = explore(app, *ORDERS, "-replay=lose-reply=shop/bank POST /charge", status=1)
+    assert "was charged twice" in result["Findings"][0]["Summary"]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     "audit",
     [
@@ -157,11 +167,12 @@ def test_traffic_flows_after_the_relays_or_the_command_are_killed(site, tmp_path
         wait(lambda: victim not in relays(site), "the relay to exit")
         assert subprocess.check_output(fetch, timeout=30) == b"Thank you"
         command.kill()
+        branch = re.search(r"down -v -preview (\S+)", command.stdout.read())[1]
         wait(lambda: not relays(site), "the other relay to exit")
     assert not any(
         "nomadpy-relay" in rules(path) for pid, path in namespaces.items() if pid != victim
     )
-    app.cli("down", "-v", "-preview", re.search("chaos-[0-9a-f]{8}", job)[0])
+    app.cli("down", "-v", "-preview", branch)
 
 
 @pytest.mark.long
