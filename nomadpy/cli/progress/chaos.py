@@ -200,7 +200,7 @@ def show_exploration(exploration: Exploration, replay: explored.ReplayCommand) -
         _wrapped(f"{'Warning' if finding.is_warning else 'Finding'} {number}: {finding.sentence}")
         say("\n" + each_line(f"  {line}" for line in explored.finding_lines(finding, replay)))
     if rows := explored.coverage_rows(exploration):
-        say("\n" + table("Request|Call|Tried (! marks a finding)", rows))
+        say("\n" + table(f"Request|Call|{explored.TRIED}", rows))
     for heading, texts in explored.closing_sections(exploration).items():
         say(f"\n{heading}")
         for text in texts:

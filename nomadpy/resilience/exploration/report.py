@@ -11,10 +11,11 @@ from nomadpy.faults.reports.junit import Case, junit_document
 from nomadpy.faults.reports.page import page
 from nomadpy.resilience.exploration.diagram import diagram
 from nomadpy.resilience.exploration.results import Exploration, Finding
-from nomadpy.resilience.exploration.trials import Omission
+from nomadpy.resilience.exploration.trials import Omission, Trial
 from nomadpy.runtime.printable import counted, in_sentence
 
 TITLE = "Exploration of failed calls"
+TRIED = "Failures (! is a finding, ? is unconfirmed)"
 
 ReplayCommand = Callable[[str], str]
 """Returns the command that replays a value of -replay."""
@@ -64,12 +65,13 @@ def finding_lines(finding: Finding, replay: ReplayCommand) -> list[str]:
 
 
 def coverage_rows(exploration: Exploration) -> list[tuple[str, str, str]]:
-    """Return each request, call and the failures that were tried. Those with a finding are marked with `!`."""
-    marked = {trial for f in exploration.findings() for trial in (f.trial, *f.similar)}
+    """Return each request, call and the failures that were tried, marked as in TRIED."""
+    marks = dict.fromkeys(_doubtful(exploration), "?")
+    marks |= {trial: "!" for f in exploration.findings() for trial in (f.trial, *f.similar)}
     rows: dict[tuple[str, str], list[str]] = {}
     for trial in exploration.tried():
         failures = rows.setdefault((trial.request, str(trial.step or trial.service)), [])
-        failures.append(f"{trial.failure}!" if trial in marked else trial.failure)
+        failures.append(trial.failure + marks.get(trial, ""))
     return [(*key, " ".join(failures)) for key, failures in rows.items()]
 
 
@@ -135,11 +137,13 @@ def as_json(exploration: Exploration) -> dict[str, Any]:
 def junit(exploration: Exploration) -> str:
     """Return a test case for each trial and omission, and one for the verdict."""
     findings = {trial: f for f in exploration.findings() for trial in (f.trial, *f.similar)}
-    cases = []
+    cases, doubtful = [], _doubtful(exploration)
     for trial in exploration.tried():
         name = f"{trial.request}: {trial.spec}"
         if (finding := findings.get(trial)) is None:
-            cases.append(Case(name, "", ["handled"]))
+            is_doubtful = trial in doubtful
+            text = "a problem was seen, but not confirmed" if is_doubtful else "handled"
+            cases.append(Case(name, "skipped" if is_doubtful else "", [text]))
             continue
         tag = "" if finding.is_warning and not exploration.is_replay else "failure"
         cases.append(Case(name, tag, [finding.sentence, *diagram_of(finding)]))
@@ -161,12 +165,17 @@ def html(exploration: Exploration) -> str:
         heading = f"{'Warning' if finding.is_warning else 'Finding'} {number}"
         parts.append(f"<h2>{heading}</h2><p class=first>{escape(finding.sentence)}</p>")
         parts.append(f"<pre>{escape(lines)}</pre>")
-    parts.append("<h2>Tried</h2><table><tr><th>Request<th>Call<th>Failures (! marks a finding)")
+    parts.append(f"<h2>Tried</h2><table><tr><th>Request<th>Call<th>{TRIED}")
     parts += ["<tr><td>" + "<td>".join(map(escape, row)) for row in coverage_rows(exploration)]
     parts.append("</table>")
     for heading, texts in closing_sections(exploration).items():
         parts += [f"<h2>{heading}</h2>", *(f"<p>{escape(text)}</p>" for text in texts)]
     return page(TITLE, "".join(parts))
+
+
+def _doubtful(exploration: Exploration) -> set[Trial]:
+    suspects = {attempt.trial for attempt in exploration.suspects if attempt.trial}
+    return suspects | {finding.trial for finding in exploration.unconfirmed()}
 
 
 def _subjects(exploration: Exploration) -> set[object]:

@@ -206,6 +206,15 @@ def test_only_what_repeats_is_a_finding_and_every_report_agrees(exploration, sta
     assert "<buy>" not in report.html(exploration)
 
 
+def test_an_interrupted_exploration_does_not_call_a_suspect_handled():
+    exploration = explored([])
+    assert "handled" in report.junit(exploration).partition("verdict")[0]
+    exploration.is_complete = False
+    exploration.suspects = exploration.attempts
+    assert "handled" not in report.junit(exploration)
+    assert report.coverage_rows(exploration)[0][2] == "lose-reply?"
+
+
 def test_a_finding_has_a_sentence_and_a_diagram_with_the_failed_call():
     (finding,) = explored([LOST_WRITE], [LOST_WRITE]).findings()
     assert finding.sentence == (
