@@ -77,7 +77,7 @@ def options_of(call: Call) -> Options:
         recovery_s = RECOVERY_S
     else:
         recovery_s = 0.0 if limit_s and written else AFTER_LAST_S
-    if is_application and not written:
+    if is_application and not (written or explores(call)):
         _check_selection(call, faults)
     steps = _steps(call, faults, limit_s) if written or not is_application else []
     last_s = max((step.end_s for step in steps), default=0.0)

@@ -98,7 +98,7 @@ class Explorer:
                 await self._repeat_suspects()
                 await self._confirm_slow_recoveries()
             await self._conclude()
-            self.exploration.is_complete = True
+            self.exploration.is_complete = not self.exploration.error
         finally:
             self.exploration.suspects = self._judge.suspects()
             self._preview.halt.set()
@@ -240,6 +240,9 @@ class Explorer:
         deadline_s = _CLOCK.monotonic() + limit_s
         for number, trial in enumerate(trials, 1):
             if limit_s and _CLOCK.monotonic() > deadline_s:
+                self.exploration.error = (
+                    f"The time limit left out {len(trials) - number + 1} of {len(trials)} failures."
+                )
                 break
             if reason := self._reason_to_skip(trial):
                 self.exploration.skip(trial, reason)

@@ -27,7 +27,7 @@ def judged(exploration: Exploration) -> tuple[int, str]:
     bugs = [finding for finding in findings if exploration.is_replay or not finding.is_warning]
     scope = f"{counted(len(tried), 'failure')} of {counted(len(_subjects(exploration)), 'call')}"
     if not exploration.is_complete:
-        return UNWELL if bugs else NO_VERDICT, f"{exploration.error} Only {scope} were tried."
+        return UNWELL if bugs else NO_VERDICT, f"{exploration.error} Tried only {scope}."
     if bugs:
         return UNWELL, f"Tried {scope}, with {counted(len(findings), 'finding')}."
     if exploration.damage:
@@ -40,7 +40,7 @@ def judged(exploration: Exploration) -> tuple[int, str]:
         )
     if exploration.is_replay and len(tried) < len(exploration.trials):
         return NOT_INJECTED, f"Tried only {scope}, because the others did not happen again."
-    verdict = f"Tried {scope}, and the application handled them."
+    verdict = f"Tried {scope}, and found no problem."
     if findings:
         verdict = f"Tried {scope}, with {counted(len(findings), 'warning')} and no other finding."
     if remaining := len(set(exploration.trials) - tried.keys()):

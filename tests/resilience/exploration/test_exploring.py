@@ -103,6 +103,13 @@ def test_a_saved_replay_fails_until_the_bug_is_fixed(site, tmp_path):
 
 
 @pytest.mark.long
+def test_a_run_that_its_time_limit_cuts_short_has_no_verdict(site, tmp_path):
+    app = checkout(site, tmp_path / "limited", ("] += 1", "] = 1"))
+    result = explore(app, "-explore", *ORDERS, "-time-limit=1s", status=3)
+    assert result["Verdict"].startswith("The time limit left out")
+
+
+@pytest.mark.long
 def test_a_replay_waits_for_a_retry_that_comes_seconds_later(site, tmp_path):
     later = (
         "__import__('threading').Timer(5, call_bank, ['POST', f'/charge?{order}']).start(); break"
@@ -186,7 +193,7 @@ def test_an_exploration_continues_after_its_relays_are_killed(site, tmp_path):
             os.kill(pid, signal.SIGKILL)
         printed = command.stdout.read()
         assert command.wait() == 0, printed
-    assert 'Tried 8 failures of 1 call, and the application handled them."' in printed
+    assert 'Tried 8 failures of 1 call, and found no problem."' in printed
 
 
 @pytest.fixture(scope="module")
