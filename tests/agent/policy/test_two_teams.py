@@ -34,6 +34,7 @@ from nomadpy.api_client.roles import ensure_policy
 from nomadpy.api_client.routes.grants import grant_path
 from nomadpy.api_client.routes.run_tokens import create_run_token
 from nomadpy.api_client.routes.task_exec import stream
+from nomadpy.api_client.websocket import WebSocket
 from nomadpy.demo.client import ApiError
 from nomadpy.models.allocations.attach import COPY_IN, COPY_OUT
 from nomadpy.models.jobs.preview import preview_name
@@ -1152,6 +1153,31 @@ def test_outside_faults_and_splits_cut_only_a_teams_own_connections(cluster, tea
         wait(lambda: not cluster.api.get("/v1/faults", namespace="*"), "the fault to end")
     for team, name in jobs:
         cluster.api.delete(f"/v1/job/{name}", namespace=team)
+
+
+def test_a_relay_needs_a_shell_in_the_teams_own_preview_with_its_own_network(cluster, teams):
+    preview = preview_name("shop", "chaos-0123abcd")
+    networks = {f"{preview}-web": "bridge", f"{preview}-host": "host", "not-a-preview": "bridge"}
+    for name, mode in networks.items():
+        submit(cluster, name, contained(IMAGE, "sleep 600"), Networks=[{"Mode": mode}])
+    own, on_host, production = (allocation(cluster, "a", name, "running") for name in networks)
+
+    def first_message(api, alloc):
+        with client_of(cluster, "a", api.token) as client:
+            target = client.target(f"/v1/client/allocation/{alloc['ID']}/relay")
+            relay = WebSocket(client.open_socket(), client.host, target, api.token)
+            with contextlib.closing(relay):
+                return str(relay.receive())
+
+    deployer = teams["a"]["deployer"]
+    assert "Ready" in first_message(deployer, own)
+    assert "only the previews" in first_message(deployer, production)
+    assert "shares the network of its host" in first_message(deployer, on_host)
+    others = (api for team in teams.values() for api in team.values() if api is not deployer)
+    for api in others:
+        assert re.search("Permission denied|Unknown allocation", first_message(api, own))
+    for name in networks:
+        cluster.api.delete(f"/v1/job/{name}", namespace="a")
 
 
 def test_a_power_cut_discards_only_a_teams_own_writes(cluster, teams):
