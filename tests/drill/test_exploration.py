@@ -78,6 +78,8 @@ def test_django_only_lacks_timeouts(platform):
     django = Django(platform)
     findings = explore(django, fails=False)
     check_missing_timeouts(django, findings, {"nginx/web", "web/db"})
+    # Both applications have containers named db and nginx.
+    django.type_in("down -v")
 
 
 def test_wordpress_stores_a_post_twice_when_a_reply_is_lost(platform):

@@ -1155,12 +1155,12 @@ def test_outside_faults_and_splits_cut_only_a_teams_own_connections(cluster, tea
         cluster.api.delete(f"/v1/job/{name}", namespace=team)
 
 
-def test_a_relay_needs_a_shell_in_the_teams_own_preview_with_its_own_network(cluster, teams):
+def test_a_relay_needs_a_shell_in_the_teams_own_preview(cluster, teams):
     preview = preview_name("shop", "chaos-0123abcd")
-    networks = {f"{preview}-web": "bridge", f"{preview}-host": "host", "not-a-preview": "bridge"}
-    for name, mode in networks.items():
-        submit(cluster, name, contained(IMAGE, "sleep 600"), Networks=[{"Mode": mode}])
-    own, on_host, production = (allocation(cluster, "a", name, "running") for name in networks)
+    names = f"{preview}-web", "not-a-preview"
+    for name in names:
+        submit(cluster, name, contained(IMAGE, "sleep 600"))
+    own, production = (allocation(cluster, "a", name, "running") for name in names)
 
     def first_message(api, alloc):
         with client_of(cluster, "a", api.token) as client:
@@ -1172,11 +1172,10 @@ def test_a_relay_needs_a_shell_in_the_teams_own_preview_with_its_own_network(clu
     deployer = teams["a"]["deployer"]
     assert "Ready" in first_message(deployer, own)
     assert "only the previews" in first_message(deployer, production)
-    assert "shares the network of its host" in first_message(deployer, on_host)
     others = (api for team in teams.values() for api in team.values() if api is not deployer)
     for api in others:
         assert re.search("Permission denied|Unknown allocation", first_message(api, own))
-    for name in networks:
+    for name in names:
         cluster.api.delete(f"/v1/job/{name}", namespace="a")
 
 

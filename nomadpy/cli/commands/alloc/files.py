@@ -36,7 +36,7 @@ _GROUP = text("group", "With a job, choose an allocation from this task group.",
     "alloc logs [options] <allocation> [<task>]",
     "Show a task's stdout or stderr log. A job name selects the job's newest running allocation. "
     "For all of its allocations, use `nomadpy job logs`.\n\n"
-    "In a Compose project's directory, `nomadpy logs [<service>...]` shows its services' logs instead. See `nomadpy stack logs -help`.",
+    "In a Compose project's directory, `nomadpy logs [<service>...]` shows its services' logs instead. It takes the options of `nomadpy stack logs`.",
     flags=(
         *_FOLLOW,
         _JOB,
