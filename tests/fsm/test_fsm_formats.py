@@ -103,6 +103,25 @@ def restored(m: Machine, data: bytes) -> None:
     m.run(Restore(restore_id="r", parts=1, sha256=hashlib.sha256(data).hexdigest()))
 
 
+@pytest.mark.parametrize(
+    ("changes", "error"),
+    [
+        ({"restore_id": "other"}, "overtaken"),
+        ({"parts": 2}, "lacks pieces"),
+        ({"sha256": "0" * 64}, "not what was announced"),
+        ({}, "indexes never fall"),
+    ],
+)
+def test_a_rejected_restore_changes_only_the_index(changes: dict[str, object], error: str) -> None:
+    ahead, m = Machine(), Machine()
+    for _ in range(2):
+        ahead.run(Checkpoint())
+    data = b"".join(persist.write(ahead.state))
+    m.run(RestorePart(restore_id="r", number=0, data=data))
+    fields = {"restore_id": "r", "parts": 1, "sha256": hashlib.sha256(data).hexdigest()}
+    assert error in m.apply_rejected(Restore(**fields | changes)).message
+
+
 def test_a_restored_snapshot_does_not_lower_the_format_and_is_remembered_by_its_index() -> None:
     earlier, m = Machine(), Machine()
     earlier.run(ClusterMetadataSet(cluster_id="c1"))

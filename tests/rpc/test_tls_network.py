@@ -363,3 +363,9 @@ async def test_neither_side_holds_back_small_writes(network: TLSNetwork) -> None
         actual = no_delay(stream), await stream.read(1)
         stream.close()
     assert actual == (1, b"\x01")
+
+
+def test_a_reload_without_new_files_keeps_the_identity(network: TLSNetwork) -> None:
+    identity = network.identity
+    network.reload()
+    assert network.identity == identity

@@ -15,6 +15,7 @@ import pytest
 
 from nomadpy.agent.drivers.base import TaskHandle
 from nomadpy.agent.runner.task_machine import TaskMachine, TaskRecord
+from nomadpy.agent.state import local_database
 from nomadpy.agent.state.local_state import (
     AllocRecord,
     LocalState,
@@ -178,6 +179,13 @@ async def test_a_damaged_file_is_moved_aside_and_the_agent_starts_empty(
     await restarted.close()
     if damage:
         assert path.with_name("state.db.damaged").read_bytes() == damage
+
+
+def test_a_damaged_files_write_ahead_log_is_not_left_for_its_replacement(tmp_path: Path) -> None:
+    for name in ("state.db", "state.db-wal", "state.db-shm"):
+        (tmp_path / name).write_text(name)
+    local_database._quarantine(tmp_path / "state.db", local_database.DamagedError("checksum"))
+    assert contents(tmp_path) == {"state.db.damaged": b"state.db"}
 
 
 @pytest.fixture

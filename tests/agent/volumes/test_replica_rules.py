@@ -1,4 +1,4 @@
-"""Retention of generations, the rate limit, and the parsers of what another node sends."""
+"""Retention of generations, repeated actions, the rate limit, and the parsers of what another node sends."""
 
 import asyncio
 import contextlib
@@ -12,8 +12,18 @@ import pytest
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.tree import Tree
 from nomadpy.agent.volumes.replicas import manifest, protocol
-from nomadpy.agent.volumes.replicas.index import HOUR_NS, Generation, worth_keeping
+from nomadpy.agent.volumes.replicas.index import (
+    HOUR_NS,
+    Generation,
+    Promotion,
+    Replica,
+    Volume,
+    worth_keeping,
+)
 from nomadpy.agent.volumes.replicas.link import RateLimit
+from nomadpy.agent.volumes.replicas.target import _is_done
+from nomadpy.models.calls.volume_replicas import ReplicaRequest, ReplicatedVolume
+from nomadpy.models.nodes.volume_replica import ReplicaGeneration
 
 
 def test_there_is_always_a_generation_from_an_hour_ago_and_one_from_a_day_ago():
@@ -24,6 +34,36 @@ def test_there_is_always_a_generation_from_an_hour_ago_and_one_from_a_day_ago():
         assert len(ages) <= 4
         assert hour < 1 or 1 in ages
         assert hour < 24 or 24 <= max(ages) <= 48
+
+
+@pytest.mark.parametrize(
+    ("action", "newest", "promoted_epoch", "is_done"),
+    [
+        ("promote", Generation("requested", 4, 0), None, False),
+        ("delete", Generation("requested", 4, 0), None, False),
+        ("set-aside", Generation("requested", 4, 0), None, False),
+        ("withdraw", None, 5, False),
+        ("withdraw", None, 4, True),
+        ("withdraw", None, None, True),
+        ("demote", None, None, False),
+        ("demote", Generation("older", 4, 0), None, False),
+        ("demote", Generation("requested", 4, 0), None, True),
+        ("demote", Generation("newer", 5, 0), None, True),
+    ],
+)
+def test_only_a_withdrawal_or_demotion_with_nothing_left_to_do_is_skipped(
+    action, newest, promoted_epoch, is_done
+):
+    request = ReplicaRequest(
+        node_id="n",
+        volume=ReplicatedVolume(id="v", namespace="default", name="data", epoch=5),
+        action=action,
+        generation=ReplicaGeneration(id="requested", epoch=4, time=0),
+    )
+    replica = Replica(Volume("v"), newest)
+    if promoted_epoch:
+        replica.promotion = Promotion(Generation("requested", 4, 0), promoted_epoch, 0)
+    assert _is_done(request, replica) == is_done
 
 
 async def test_a_namespace_with_many_transfers_gets_only_its_share_of_the_rate():

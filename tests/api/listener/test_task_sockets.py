@@ -68,6 +68,18 @@ async def test_a_directory_with_a_long_name_is_served_until_it_is_closed(tmp_pat
             assert list(directory.iterdir()) == []
 
 
+async def test_a_socket_whose_directory_was_renamed_is_closed_too(tmp_path: Path) -> None:
+    own, moved = tmp_path / "own", tmp_path / "moved"
+    own.mkdir()
+    async with serving() as sockets:
+        await sockets.open(str(own), "api.sock")
+        own.rename(moved)
+        assert (await get_regions(moved))[0] == 200
+        sockets.close(str(own))
+        with pytest.raises(aiohttp.ClientConnectorError):
+            await get_regions(moved)
+
+
 async def test_a_socket_that_a_killed_agent_left_is_served_again(tmp_path: Path) -> None:
     async with serving() as killed, serving() as sockets:
         await killed.open(str(tmp_path), "api.sock")

@@ -1,6 +1,7 @@
 """How sessions end: TTLs, lock delays, node failures and leader changes, on virtual time."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from nomadpy.models.consul.catalog import CheckState, ServiceDetails
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.server.integrations.kv.session_timers import SessionTimers
 from nomadpy.state import schema
 from nomadpy.state.kv import sessions
 from tests.support.server.kv_client import SECOND, KVClient
@@ -156,3 +158,18 @@ async def test_a_session_that_has_ended_cannot_take_a_lock():
         with pytest.raises(InvalidRequestError, match="invalid session"):
             await store.apply("lock", "leader", session=session)
         assert await store.get("leader") is None
+
+
+async def test_a_session_past_its_deadline_is_not_renewed_while_its_end_is_uncommitted():
+    async with running() as world:
+        await world.node()
+        session_id = await KVClient(world).session(ttl="10s")
+        state = world.state
+    session = state.rows(schema.SESSIONS).get(("default", session_id))
+    core = Mock()
+    core.clock.monotonic.return_value = 0
+    timers = SessionTimers(core)
+    timers.restore(state)
+    for now_s, is_renewed in [(19, True), (38, True), (58, False), (59, False)]:
+        core.clock.monotonic.return_value = now_s
+        assert timers.renew(session) == is_renewed

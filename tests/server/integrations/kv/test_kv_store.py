@@ -17,6 +17,7 @@ from nomadpy.runtime.errors import (
     ValidationError,
 )
 from nomadpy.server.integrations.kv import writes
+from nomadpy.server.kernel.reads.query import Queries
 from nomadpy.state import schema
 from nomadpy.state.engine.table import values
 from nomadpy.state.kv import entries, lookup, operations
@@ -265,6 +266,22 @@ async def test_a_large_tree_is_deleted_in_batches_and_never_inside_a_transaction
         )
         await store.transact(("delete-tree", "tree/"))
         assert ([size for size in sizes if size], await store.keys()) == ([4, 4, 2, 10], ["kept"])
+
+
+async def test_a_trees_size_is_measured_after_the_leader_has_caught_up(monkeypatch):
+    for module in (operations, writes):
+        monkeypatch.setattr(module, "MAX_DELETED_KEYS", 10)
+    async with kv_store() as store:
+        unapplied = [("set", f"tree/{n}") for n in range(20)]
+
+        async def catch_up(_queries):
+            if backlog := unapplied.copy():
+                unapplied.clear()
+                await store.transact(*backlog)
+
+        monkeypatch.setattr(Queries, "consistent", catch_up)
+        await store.transact(("delete-tree", "tree/"))
+        assert await store.keys() == []
 
 
 async def test_a_namespace_has_a_limited_number_of_locks(monkeypatch):
