@@ -1,4 +1,4 @@
-"""When a database's record is deleted, and when a copy of the primary becomes a member's data."""
+"""When a database's record is deleted, a copy becomes a member's data, and a primary counts as cut off."""
 
 import contextlib
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.postgres import lifecycle, record
-from nomadpy.postgres.image.member import seed
+from nomadpy.postgres.image.member import monitor, seed
 from nomadpy.postgres.image.member.local import MemberError
 
 
@@ -59,3 +59,29 @@ def test_a_clone_is_published_only_after_it_has_run_as_a_standby(
         seed.clone("host=primary")
     files = sorted(path.relative_to(tmp_path) for path in tmp_path.rglob("*"))
     assert files == ([] if failing_step else [Path("data"), Path("data/standby.signal")])
+
+
+@pytest.mark.parametrize(
+    ("silent_s", "replica_sees", "reconnects", "expected"),
+    [
+        pytest.param(20, ["replica"], False, True, id="lock expired"),
+        pytest.param(10, ["replica"], False, False, id="short outage"),
+        pytest.param(20, ["primary", "replica"], False, False, id="still a member"),
+        pytest.param(20, [], False, False, id="servers are down for both"),
+        pytest.param(20, ["replica"], True, False, id="replica reconnected first"),
+    ],
+)
+def test_a_primary_is_cut_off_only_if_its_replica_sees_a_cluster_without_it(
+    monkeypatch, silent_s, replica_sees, reconnects, expected
+):
+    now_s = 1000
+    replica = {"application_name": "replica", "sync_state": "sync"}
+    patroni = {"dcs_last_seen": now_s - silent_s, "replication": [replica]}
+    responses = {
+        "/failsafe": {"replica": "http://replica:8008/patroni"},
+        "/cluster": {"members": [{"name": name} for name in replica_sees]},
+        "/patroni": {"dcs_last_seen": now_s} if reconnects else patroni,
+    }
+    monkeypatch.setattr(monitor, "get", lambda path, *_: responses[path])
+    monkeypatch.setattr(monitor, "time", Mock(time=lambda: now_s))
+    assert monitor.Monitor._is_cut_off(Mock(_name="primary"), patroni) == expected

@@ -273,13 +273,20 @@ async def test_a_trees_size_is_measured_after_the_leader_has_caught_up(monkeypat
         monkeypatch.setattr(module, "MAX_DELETED_KEYS", 10)
     async with kv_store() as store:
         unapplied = [("set", f"tree/{n}") for n in range(20)]
+        core = store.world.leader.server.core
+        propose = core.propose
 
-        async def catch_up(_queries):
+        async def catch_up(_queries=None):
             if backlog := unapplied.copy():
                 unapplied.clear()
                 await store.transact(*backlog)
 
+        async def propose_in_log_order(command, **options):
+            await catch_up()
+            return await propose(command, **options)
+
         monkeypatch.setattr(Queries, "consistent", catch_up)
+        monkeypatch.setattr(core, "propose", propose_in_log_order)
         await store.transact(("delete-tree", "tree/"))
         assert await store.keys() == []
 
