@@ -41,7 +41,6 @@ NOT_RUN = {
     "docs/how-to/data-jobs.md": 3,
     "docs/how-to/host-disks.md": 1,
     "docs/how-to/repair.md": 3,
-    "docs/how-to/troubleshooting.md": 1,
     "docs/how-to/ui.md": 1,
     "docs/how-to/volume-replicas.md": 2,
     "docs/reference/installation.md": 6,
