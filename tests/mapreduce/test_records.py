@@ -61,8 +61,8 @@ def test_input_that_would_be_misread_is_rejected_with_the_cause(tmp_path: Path) 
     for name, data, cause in [
         ("a", TEXT.encode("utf-16"), "UTF-16"),
         ("a", TEXT.encode("utf-16-le"), "UTF-16"),
-        ("a", gzip.compress(b"x"), "Add .gz to its name"),
-        ("a.gz", gzip.compress(TEXT.encode())[:-9], "ended before"),
+        ("a", gzip.compress(b"x", mtime=0), "Add .gz to its name"),
+        ("a.gz", gzip.compress(TEXT.encode(), mtime=0)[:-9], "ended before"),
     ]:
         with pytest.raises(InvalidRequestError, match=cause):
             texts(saved(tmp_path / name, data), 1024)

@@ -24,7 +24,7 @@ ORDERS = ("-probe=POST /orders?$CHAOS_ID", "-invariant=GET /audit")
 BUGS = {
     "no-idempotency-key": ("lose-reply=payments/bank POST /charges", "was charged twice"),
     "error-as-success": ("500=orders/warehouse POST /reserve", "was not reserved"),
-    "lost-message": ("repeat=orders/redis LPUSH", "was not shipped"),
+    "lost-message": ("drop=orders/redis LPUSH", "was not shipped"),
     "early-ack": ("drop=worker/warehouse POST /ship", "was not shipped"),
     "ignored-commit": ("drop=orders/db COMMIT", "an acknowledged write was lost"),
     "leak": ("=orders/receipts POST /receipts", "orders did not work again"),
@@ -218,7 +218,9 @@ def test_one_command_finds_nine_planted_bugs(site, tmp_path, debian, run):
         assert any(spec in f["Replay"] and text in f["Summary"] for f in findings), bug
     for finding in findings:
         call = finding["Replay"].partition("=")[2]
-        assert any(spec.endswith(f"={call}") for spec, _ in BUGS.values()), finding["Summary"]
+        is_planted = any(spec.endswith(f"={call}") for spec, _ in BUGS.values())
+        # The early acknowledgment also loses a job if its own reply is lost.
+        assert is_planted or call == "worker/redis LREM", finding["Summary"]
 
 
 @pytest.mark.long
