@@ -127,3 +127,14 @@ def test_any_port_aliases_are_valid_or_rejected(parts):
         for protocol, *ports in parse_port_aliases("".join(parts)):
             assert protocol in ("tcp", "udp")
             assert all(0 < port < 65536 for port in ports)
+
+
+@pytest.mark.parametrize(("claim", "is_blocked"), [("data-db-0", True), ("data-db-old", False)])
+def test_a_claim_that_kubernetes_would_give_to_an_instance_is_a_blocker(claim, is_blocked):
+    container = "{name: db, image: i, volumeMounts: [{name: data, mountPath: /data}]}"
+    spec = f"{{template: {{spec: {{containers: [{container}]}}}}, volumeClaimTemplates: [{{metadata: {{name: data}}}}]}}"
+    result = convert(
+        f"kind: StatefulSet\nmetadata: {{name: db}}\nspec: {spec}",
+        f"kind: PersistentVolumeClaim\nmetadata: {{name: {claim}}}",
+    )
+    assert result.blockers == ["StatefulSet/db spec.volumeClaimTemplates[0]"] * is_blocked

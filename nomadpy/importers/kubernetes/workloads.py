@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from nomadpy.importers.blocked_routes import refuse_blocked
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.kubernetes.api_access import account_for_api_access
@@ -205,6 +207,19 @@ def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
         name = pod.claims[name_of(claim)] = slug(name_of(claim), workload.id)
         if csi := read_claim(pod.objects, claim):
             pod.group.csi[name] = csi
+        _check_instance_claims(pod, claim, name)
+
+
+def _check_instance_claims(pod: Pod, template: Field, name: str) -> None:
+    """Kubernetes gives instance N the claim NAME-N, which may exist already or be mounted by another pod."""
+    claims = pod.objects.peek("PersistentVolumeClaim")
+    declared = (slug(name_of(c)) for c in claims if pod.objects.namespace(c) == pod.namespace)
+    for other in sorted({*declared, *pod.destination.volumes}):
+        if match := re.fullmatch(rf"{re.escape(name)}-([0-9]+)", other):
+            template.blocks(
+                f'instance {match[1]} gets the volume "{name}[{match[1]}]", which does not have the data of the claim '
+                f'"{other}"; copy the data, and rename or delete that claim'
+            )
 
 
 def _daemon_set(spec: Field, workload: Workload, pod: Pod) -> None:
