@@ -67,7 +67,7 @@ def options_of(call: Call) -> Options:
     options, is_application = call.options, tests_application(call)
     if not explores(call) and "CHAOS_ID" in options.text("invariant"):
         raise UsageError(
-            "Only -explore sets $CHAOS_ID for -invariant. Check all data at once instead."
+            "Only -explore sets $CHAOS_ID for -invariant. Use an invariant that checks all data."
         )
     faults = _faults(options.many("fault-start"), options.many("fault-stop"))
     faults |= _node_faults(call, faults)

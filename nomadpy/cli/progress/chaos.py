@@ -168,7 +168,8 @@ def show_results(outcome: Outcome, rows: Sequence[Row], verdict: str, *, color: 
 @contextlib.contextmanager
 def watched_exploration(explorer: Explorer, *, color: bool) -> Iterator[None]:
     """Show an exploration's progress on stderr: one line that changes on a terminal, and otherwise one every few seconds."""
-    is_over, started_s = threading.Event(), SystemClock().monotonic()
+    is_over = threading.Event()
+    started_s = SystemClock().monotonic()
 
     def status() -> str:
         minutes, seconds = divmod(int(SystemClock().monotonic() - started_s), 60)

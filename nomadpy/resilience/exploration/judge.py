@@ -42,7 +42,7 @@ class Judge:
 
     @property
     def has_global_invariant(self) -> bool:
-        """Whether the invariant covers all data at once, so that only timing and its output attribute a violation."""
+        """Whether the invariant covers all data, so that only timing and its output attribute a violation."""
         return self._invariant is not None and not self._invariant.takes_id
 
     @property

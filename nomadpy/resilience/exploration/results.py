@@ -26,7 +26,7 @@ class Finding:
 
     @property
     def is_warning(self) -> bool:
-        """Whether it is only a missing timeout, which damages nothing by itself."""
+        """Whether it is only a missing timeout, which does not damage data."""
         return all(symptom.kind == HANG for symptom in self.symptoms)
 
     @property
