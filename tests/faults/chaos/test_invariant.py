@@ -105,7 +105,7 @@ def test_requests_pause_so_that_background_work_can_catch_up(chaos):
 def test_an_application_that_stays_down_is_not_called_inconsistent(chaos):
     status, result, _ = chaos(
         *("-probe-command=up: [ ! -e damage ]", AUDIT, DAMAGE),
-        *("-schedule=retry@0s+100ms", "-time-limit=500ms"),
+        *("-schedule=retry@0s+100ms", "-time-limit=500ms", "-recovery-timeout=1s"),
     )
     assert (status, result["Checks"][0]["Valid"]) == (1, None)
     assert "did not recover from retry" in result["Verdict"]
