@@ -24,7 +24,7 @@ OUTPUTS = f"{SHARED}/run-outputs"
 STARTED = f"{STATE_DIR}/run-started"
 INPUTS_WRITTEN = f"{STATE_DIR}/run-inputs-written"
 _DISCARDED = f"{STATE_DIR}/run-outputs-discarded"
-_NO_OUTPUTS = f"{STATE_DIR}/run-without-outputs"
+_OUTPUTS_PENDING = f"{STATE_DIR}/run-outputs-pending"
 _MAX_DIRECTORIES = 10_000
 _MAX_ENTRIES = 100_000
 _UNREADABLE = "the agent has no permission to read it"
@@ -57,15 +57,22 @@ def predates_boot(root: Path) -> bool:
     return (root / STARTED).exists() and not is_marked(root, STARTED)
 
 
+def note_start(root: Path) -> None:
+    """Record that a task is starting, and may write outputs. Raises OSError."""
+    (root / STATE_DIR).mkdir(mode=0o700, exist_ok=True)
+    (root / _OUTPUTS_PENDING).touch()
+    mark(root, STARTED)
+
+
 def note_no_outputs(root: Path) -> None:
     """Record that the tasks have exited without outputs. Losing this in a power cut is safe, so it is not synced."""
     with contextlib.suppress(OSError):
-        (root / _NO_OUTPUTS).touch()
+        (root / _OUTPUTS_PENDING).unlink()
 
 
-def had_no_outputs(root: Path) -> bool:
-    """Whether `note_no_outputs` was called. Raises OSError."""
-    return (root / _NO_OUTPUTS).exists()
+def may_have_outputs(root: Path) -> bool:
+    """Whether `note_start` was called after the last `note_no_outputs`. Raises OSError."""
+    return (root / _OUTPUTS_PENDING).exists()
 
 
 def remove(root: Path, directory: str) -> None:

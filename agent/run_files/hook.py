@@ -79,5 +79,5 @@ def _prepare_directories(root: Path, subject: HookedTask) -> bool:
         run_directories.remove(root, run_directories.INPUTS)
         run_directories.remove(root, run_directories.OUTPUTS)
     run_directories.create(root)
-    run_directories.mark(root, run_directories.STARTED)
+    run_directories.note_start(root)
     return run_directories.is_marked(root, run_directories.INPUTS_WRITTEN)

@@ -192,7 +192,7 @@ def _select_outputs(root: Path, max_files: int) -> Selection:
     is_empty = not selection.sizes and not selection.omissions.loses_data
     if run_directories.predates_boot(root):
         # A power cut can also lose every output, so an empty directory proves nothing.
-        if not (is_empty and run_directories.had_no_outputs(root)):
+        if not is_empty or run_directories.may_have_outputs(root):
             raise OSError("the host restarted before they were synced to disk")
     elif is_empty:
         run_directories.note_no_outputs(root)

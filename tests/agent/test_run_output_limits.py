@@ -115,7 +115,7 @@ async def test_after_a_reboot_no_outputs_is_a_success_only_if_none_were_written(
         collector = ResultCollector(None, state, lambda _: str(tmp_path))
         return await collector.collect(allocation(task()), lambda: None)
 
-    directories.mark(tmp_path, directories.STARTED)
+    directories.note_start(tmp_path)
     if was_seen_empty:
         assert not (await collect()).error
     (tmp_path / directories.STARTED).write_text("an earlier boot")
