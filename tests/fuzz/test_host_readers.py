@@ -162,12 +162,12 @@ def test_the_output_of_verify_is_read_in_full_or_rejected(monkeypatch):
     ledger = chaos_ledger.CommandLedger("", "", first_id=1, timeout_s=1, verify_timeout_s=1)
 
     def read(output):
-        monkeypatch.setattr(chaos_ledger, "_run", lambda *_, **__: asyncio.sleep(0, output))
+        monkeypatch.setattr(chaos_ledger, "run_command", lambda *_, **__: asyncio.sleep(0, output))
         return asyncio.run(ledger._read(quiet=True))
 
     sample = " 17\r\n\r\n18 \n17"
     assert read(sample.encode("utf-8-sig")) == [17, 18, 17]
     for text in mutations(sample):
         for encoding in ("utf-8-sig", "latin-1", "utf-16"):
-            with contextlib.suppress(chaos_ledger._CommandError):
+            with contextlib.suppress(chaos_ledger.CommandError):
                 assert read(text.encode(encoding)) == [int(word) for word in text.split()]

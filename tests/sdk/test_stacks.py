@@ -157,7 +157,7 @@ def test_up_fails_while_an_unchanged_service_is_crashing(client, tmp_path, capsy
     terminal = TerminalProcess(sys.executable, "-m", "nomadpy", *words)
     screen = terminal.until("", limit_s=120)
     assert terminal.close() == 0
-    assert "+ worker: create" in screen
+    assert 'Plan for stack "queue": create worker.' in screen
     assert screen.count("✓ worker healthy   1/1") == 1
     assert "valuation" not in terminal.raw
 

@@ -233,6 +233,8 @@ def test_existing_objects_match_the_document(
         if facts.path.startswith(NEVER_SUCCEEDS):
             continue
         path = {name: names[name] for name in re.findall(r"{(\w+)}", facts.path)}
+        if facts.path == "/v1/faults/addresses/{id}":
+            path["id"] = names["job"]
         query = {"version": 0} if "version:int!" in facts.query else {}
         if facts.path == "/v1/jobs/logs":
             query["job"] = names["job"]

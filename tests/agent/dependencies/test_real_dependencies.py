@@ -24,11 +24,15 @@ from nomadpy.models.nodes.proxy import ProxiedService
 from tests.support import docker_daemon
 from tests.support.agent import container_tasks, plain_tasks
 from tests.support.agent.ingress_world import HOST, ingress_node, route
-from tests.support.waiting import until
+from tests.support.waiting import until, wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 SHORT_S = 2.0
+
+
+def is_stopped(thread_id):
+    return psutil.Process(thread_id).status() == psutil.STATUS_STOPPED
 
 
 @contextlib.contextmanager
@@ -36,6 +40,8 @@ def frozen(pid):
     process = psutil.Process(pid)
     process.suspend()
     try:
+        # Signals are asynchronous, so another thread could still answer a request.
+        wait(lambda: all(is_stopped(thread.id) for thread in process.threads()), "the SIGSTOP")
         yield
     finally:
         with contextlib.suppress(psutil.NoSuchProcess):

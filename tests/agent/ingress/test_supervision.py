@@ -81,10 +81,12 @@ async def test_a_crash_is_logged_with_its_cause_but_a_planned_stop_is_not(tmp_pa
         log.warning.assert_not_called()
 
         os.kill((await node.haproxy.api.worker()).pid, signal.SIGKILL)
-        await until(lambda: log.warning.called)
+        # A query that the kill cuts short is logged too.
+        exited = mock.call("HAProxy exited unexpectedly", output=mock.ANY)
+        await until(lambda: exited in log.warning.call_args_list)
         await until(lambda: node.responds(PLAIN))
-        log.warning.assert_called_once_with("HAProxy exited unexpectedly", output=mock.ANY)
-        assert "exited with code 137" in log.warning.call_args.kwargs["output"]
+        (warning,) = (call for call in log.warning.call_args_list if call == exited)
+        assert "exited with code 137" in warning.kwargs["output"]
 
 
 async def test_reloads_lose_no_request(tmp_path):
