@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.calls.services import IngressTraffic
 from nomadpy.models.cluster.alerts import ROUTE_DETAILS_FORMAT, Alert, Severity
 from nomadpy.models.jobs.stack_meta import STACK_KEY
@@ -34,6 +35,7 @@ SUSPECT_LATENCY_MS = MIN_SLOW_RATIO * SLOW_MS
 """The lowest mean latency that a slow service can have."""
 _WAITS_S = {"ingress-errors": 60, "ingress-slow": 180}
 _RECENT_RELEASE_NS = 30 * MINUTE
+_MAX_NAMED_BACKENDS = 3
 
 
 def suspects(facts: Facts) -> Iterator[ServiceKey]:
@@ -154,7 +156,9 @@ def _problem(
     restart_ns = _restart_ns(facts, condition, job_ids)
     problem = condition.problem(
         severity,
-        cause + _recent_release(facts, condition, job_ids, restart_ns),
+        cause
+        + _recent_release(facts, condition, job_ids, restart_ns)
+        + _backends(facts, namespace, job_ids),
         f"See {inspect} and the application's logs.",
         wait_s=_WAITS_S[condition.kind],
     )
@@ -165,6 +169,23 @@ def _problem(
     if worst_paths:
         alert = replace(alert, worst_path=f"{worst_paths[0].method} {worst_paths[0].path}")
     return problem._replace(alert=alert)
+
+
+def _backends(facts: Facts, namespace: str, job_ids: Sequence[str]) -> str:
+    """Return a sentence that names the services behind the entry point, or "".
+
+    Requests are measured only where they enter, so a proxy reports the errors of its backends.
+    """
+    entry = facts.state.job(namespace, job_ids[0]) if job_ids else None
+    if entry is None:
+        return ""
+    dependencies = (facts.state.job(*key) for key in targets(entry) if key[0] == namespace)
+    backends = [job for job in dependencies if job is not None and job.type == "service"]
+    backends.sort(key=lambda job: job.submit_time, reverse=True)
+    stack = _stack_of(facts, namespace, job_ids)
+    prefix = f"{stack}-" if stack else ""
+    names = [f'"{job.id.removeprefix(prefix)}"' for job in backends[:_MAX_NAMED_BACKENDS]]
+    return f". The cause may be in {' or '.join(names)}, which it depends on" if names else ""
 
 
 def _restart_ns(facts: Facts, condition: Condition, job_ids: Sequence[str]) -> int:

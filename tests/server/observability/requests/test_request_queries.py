@@ -144,6 +144,20 @@ async def test_following_lists_each_request_once_despite_clock_skew(tmp_path):
                 await get(world, requests.LIST, **{name: "(x"})
 
 
+async def test_the_alert_for_a_proxy_names_the_services_behind_it(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        for name in ("db", "app", "unrelated"):
+            await world.register(job(name))
+            await asyncio.sleep(1)
+        dependencies = [{"Job": name, "Condition": "running"} for name in ("db", "app")]
+        await world.register({**SITE, "DependsOn": dependencies})
+
+        await node.serve_for(150, 502)
+        (alert,) = alerts(world, "ingress-errors")
+        assert alert.cause.endswith('The cause may be in "app" or "db", which it depends on')
+
+
 async def test_failing_requests_degrade_a_job_without_failing_its_deployment(tmp_path):
     async with running() as world, contextlib.AsyncExitStack() as stack:
         node = await Ingress(world, tmp_path / "n0").attach(stack)
