@@ -1,12 +1,14 @@
-"""Scale: ten thousand live nodes, a million allocations, and storms.
+"""Scale: ten thousand live nodes, a million allocations, storms, and steady churn.
 
-    ./run bench scale nodes|million|storms [--servers N] [--nodes N] [--jobs N] [--count N]
+    ./run bench scale nodes|million|storms|churn [--servers N] [--nodes N] [--jobs N] [--count N]
 
 nodes    Live nodes register, get services, and report them running and healthy. Then nothing happens for --seconds.
 million  Batch jobs of a thousand allocations, in ten equal steps. Then all are stopped and collected. The nodes only
          heartbeat, so an allocation counts when it is placed; with --mode live, when it is reported running.
 storms   Half the nodes fall silent and return; --burst jobs are registered concurrently; one write wakes --watches queries,
          and their clients disconnect.
+churn    For --minutes, a service is updated, a batch job replaces an earlier one and a variable is written, --rate times a second.
+         Finished work is kept for two minutes instead of hours. Exits with 1 if a server's memory is still growing at the end.
 
 Each phase prints one row: its time, the CPU time of all servers, the memory and the data directory of one server
 (the mean), all traffic on loopback, heartbeat latency (heartbeats.py), the holds of the
@@ -18,9 +20,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import itertools
 import resource
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -48,6 +52,17 @@ server {
 }
 """
 """By default, the leader rate-limits marking nodes down, which would prevent the storm."""
+SHORT_RETENTION_CONFIG = """
+server {
+  job_gc_interval         = "20s"
+  job_gc_threshold        = "2m"
+  eval_gc_threshold       = "2m"
+  batch_eval_gc_threshold = "2m"
+  deployment_gc_threshold = "2m"
+}
+"""
+MAX_GROWTH = 1.05
+"""How much a server's peak memory in the last third of the churn may exceed that in the middle third."""
 
 
 class Bench:
@@ -262,6 +277,47 @@ async def _wake_watches(bench: Bench, number: int) -> None:
                 await asyncio.sleep(0.1)
 
 
+async def churn(bench: Bench, options: argparse.Namespace) -> None:
+    """Measure a cluster whose work keeps changing, while its amount stays the same."""
+    bench.add_nodes(options.nodes)
+    services = await _run_services(bench, options)
+    processes = [psutil.Process(pid) for pid in bench.target.pids]
+    steps = itertools.count()
+    samples_mb: list[list[float]] = []
+    for minute in range(1, options.minutes + 1):
+        async with bench.phase(f"minute {minute}"):
+            for step in itertools.islice(steps, 60 * options.rate):
+                pause = asyncio.sleep(1 / options.rate)
+                await asyncio.gather(pause, _churn_once(bench, options, services, step))
+        samples_mb.append([process.memory_info().rss / 2**20 for process in processes])
+    third = max(1, options.minutes // 3)
+    is_growing = False
+    for number, server_mb in enumerate(zip(*samples_mb, strict=True), 1):
+        print(f"Server {number}, MB after each minute:", *map(round, server_mb))
+        is_growing |= max(server_mb[-third:]) > MAX_GROWTH * max(server_mb[:-third], default=0)
+    if is_growing:
+        sys.exit("A server's memory is still growing.")
+
+
+async def _churn_once(
+    bench: Bench, options: argparse.Namespace, services: list[str], step: int
+) -> None:
+    service = job(services[step % len(services)], options.count, "service", bench.target.driver)
+    service["Job"]["TaskGroups"][0]["Tasks"][0]["Env"] = {"VERSION": str(step)}
+    service["Job"]["Update"] = {"MaxParallel": options.count, "MinHealthyTime": 0}
+    batch = job(f"batch-{step}", 1, "batch", bench.target.driver)
+    variable = {"Items": {"step": str(step)}}
+    try:
+        await bench.api.request("PUT", "/v1/jobs", service)
+        await bench.api.request("PUT", "/v1/jobs", batch)
+        await bench.api.request("PUT", f"/v1/var/churn/{step % len(services)}", variable)
+        if step >= len(services):
+            await bench.api.request("DELETE", f"/v1/job/batch-{step - len(services)}")
+    except RuntimeError as error:
+        # An election shows in the phase's row, and must not end a long run.
+        print(error, file=sys.stderr)
+
+
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -275,6 +331,11 @@ def _options() -> argparse.Namespace:
             storms,
             "live",
             {"servers": 3, "nodes": 2000, "jobs": 200, "count": 100, **bursts},
+        ),
+        (
+            churn,
+            "live",
+            {"servers": 3, "nodes": 200, "jobs": 200, "count": 5, "minutes": 30, "rate": 2},
         ),
     ):
         subparser = scenarios.add_parser(scenario.__name__)
@@ -294,7 +355,8 @@ def main() -> None:
     options = _options()
     max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    extra_config = SHORT_HEARTBEAT_CONFIG if options.scenario is storms else ""
+    configs = {storms: SHORT_HEARTBEAT_CONFIG, churn: SHORT_RETENTION_CONFIG}
+    extra_config = configs.get(options.scenario, "")
     with (
         tempfile.TemporaryDirectory(prefix="nomadpy-scale-") as directory,
         holds(Path(directory)) as held,
