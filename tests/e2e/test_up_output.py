@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.cli.screen import TerminalProcess
 from tests.support.compose_site import App, compose_site, service
+from tests.support.docker_daemon import import_image
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -50,3 +51,26 @@ def test_up_is_never_silent_and_speaks_of_services(tmp_path, monkeypatch):
         printed = app.cli("up", status=1)
         assert "2 allocations leaked" in printed
         assert not NOMAD_TERMS.search(printed.replace("2 allocations leaked", ""))
+
+
+def test_stack_deploy_speaks_of_services_in_a_terminal(tmp_path, monkeypatch):
+    with compose_site() as site:
+        app = App(site, tmp_path / "shop")
+        import_image(site.node_docker.socket)
+        monkeypatch.chdir(app.directory)
+
+        def deploy(web, status):
+            app.define({"web": web})
+            words = ("stack", "deploy", "-resolve-image=never", "shop")
+            terminal = TerminalProcess(
+                sys.executable, "-m", "nomadpy", *words, environment=site.environment
+            )
+            shown = terminal.until("", limit_s=120)
+            print(shown)
+            assert terminal.close() == status
+            assert not re.search("evaluation|allocation|canar|task group", shown, re.IGNORECASE)
+            return shown
+
+        assert "✓ web healthy" in deploy(service(), 0)
+        crashing = service(command="sh -c 'exit 3'", deploy={"restart_policy": {"max_attempts": 1}})
+        assert "✗ web" in deploy(crashing, 1)

@@ -17,8 +17,13 @@ from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, parse_duration, say, warn
 from nomadpy.cli.files.variable_flags import variables
-from nomadpy.cli.progress.follow import Follower
-from nomadpy.cli.progress.stacks import conclude, follow_stack, show_stack_protection
+from nomadpy.cli.progress.stacks import (
+    conclude,
+    follow_stack,
+    job_follower,
+    show_stack_protection,
+    showing_health,
+)
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -355,18 +360,20 @@ def apply(
         applied = apply_stack(call.client, stack, prune=call.options.on("prune"), report=say)
     warn_about(applied)
     followed = [] if call.options.on("detach") else applied.registered
-    statuses = {
-        _follow(call, job, response) for job, response in followed if response.get("EvalID")
-    }
-    status = 1 if 1 in statuses else max(statuses, default=0)
     is_waiting = awaits_dependencies and any(dependencies(job.job) for job in stack.jobs)
-    if release is not None:
-        if followed and not status and (is_waiting or _has_more_to_decide(release.release)):
+    with showing_health(call, followed):
+        statuses = {
+            _follow(call, job, response) for job, response in followed if response.get("EvalID")
+        }
+        status = 1 if 1 in statuses else max(statuses, default=0)
+        has_more = release is not None and (is_waiting or _has_more_to_decide(release.release))
+        if followed and not status and has_more:
             status = follow_stack(call, followed)
+    if release is not None:
         status = conclude(call, release, status)
     for namespace in namespaces:
         hint = format_command(call.client.settings, "stack ps", [stack.name], namespace=namespace)
-        say(f"To list the stack's allocations, run: {hint}")
+        say(f"To list the stack's instances, run: {hint}")
         if not status:
             show_stack_protection(call, namespace, stack)
     return status
@@ -385,8 +392,8 @@ def warn_about(applied: Applied) -> None:
 
 def _follow(call: Call, job: JobText, response: Row) -> int:
     if deployment := deployment_after(call.client, job, response):
-        return Follower.of(call).deployment(deployment)
-    follower = Follower.of(call)
+        return job_follower(call).deployment(deployment)
+    follower = job_follower(call)
     status = follower.evaluation(response["EvalID"])
     if status or follower.saw_deployment:
         return status

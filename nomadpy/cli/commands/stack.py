@@ -23,7 +23,8 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.output import age, say, section, short, table
 from nomadpy.cli.core.terminal import is_terminal
-from nomadpy.cli.progress.stacks import services_table
+from nomadpy.cli.progress.display import is_live
+from nomadpy.cli.progress.stacks import services_table, showing_deployment
 from nomadpy.local.application import COMPOSE_FILES
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
@@ -94,7 +95,9 @@ def deploy(call: Call) -> int:
 
     def run() -> int:
         with deploy_lock(call) as lock:
-            return apply(call, converted(call, "compose", paths, name, live=True, lock=lock), lock)
+            stack = converted(call, "compose", paths, name, live=True, lock=lock)
+            with showing_deployment(call) if is_live(options) else contextlib.nullcontext():
+                return apply(call, stack, lock)
 
     return _quietly(run) if options.on("quiet") or options.on("q") else run()
 
@@ -144,7 +147,7 @@ def list_(call: Call) -> int:
 
 @command(
     "stack ps [options] [<stack>]",
-    "List a stack's allocations, and each service's release and health.",
+    "List a stack's instances, and each service's release and health.",
     flags=(JSON, VERBOSE),
     operands=(0, 1),
 )

@@ -112,8 +112,12 @@ class StackScreen(StackListener):
 
     @contextlib.contextmanager
     def watching(self, job_ids: list[str]) -> Iterator[None]:
-        """Show these jobs' health until the block ends."""
-        self._watched, ended = job_ids, threading.Event()
+        """Show these jobs' health until the block ends, unless an outer block already does."""
+        if self._watched:
+            yield
+            return
+        self._watched = job_ids
+        ended = threading.Event()
         client = Client(self._client.settings, answer_s=_POLL_TIMEOUT_S)
 
         def poll() -> None:

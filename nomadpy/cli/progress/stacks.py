@@ -197,16 +197,30 @@ def show_stack_protection(
         say(wrapped(text) if _screen(call) else text)
 
 
+def job_follower(call: Call) -> Follower:
+    """Return the monitor of `job run`, or one that leaves the progress to the stack's screen."""
+    screen = _screen(call)
+    return QuietFollower(call.client, screen) if screen else Follower.of(call)
+
+
+def showing_health(
+    call: Call, registered: list[tuple[JobText, Row]]
+) -> contextlib.AbstractContextManager[None]:
+    """Show these jobs' health during the block, if the command has a screen."""
+    if isinstance(call.client.listener, StackListener):
+        call.client.listener.add_jobs({job.id: job.job for job, _ in registered})
+    if screen := _screen(call):
+        return screen.watching([job.id for job, _ in registered])
+    return contextlib.nullcontext()
+
+
 def follow_stack(
     call: Call, registered: list[tuple[JobText, Row]], *, result_command: str = "stack history"
 ) -> int:
     """Return the exit code of `job run` for the first job that does not come up. result_command: suggested after an interrupt."""
-    screen, job_ids = _screen(call), [job.id for job, _ in registered]
-    if isinstance(call.client.listener, StackListener):
-        call.client.listener.add_jobs({job.id: job.job for job, _ in registered})
     show_step(call, "Rolling out the release")
     try:
-        with screen.watching(job_ids) if screen else contextlib.nullcontext():
+        with showing_health(call, registered):
             return _PrintedRollout(call).follow(registered)
     except (KeyboardInterrupt, CliError) as cause:
         # A job's monitor has its own message for an interrupt, which knows nothing of the stack.

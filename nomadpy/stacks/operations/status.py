@@ -22,6 +22,7 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.models.image_pins import ServiceImage
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.stacks.history import FAILED
 from nomadpy.models.stacks.release import ReleaseOrigin
@@ -37,6 +38,7 @@ from nomadpy.stacks.reporting.images import (
     describe_change,
     read_images,
 )
+from nomadpy.stacks.reporting.vocabulary import in_compose_terms
 from nomadpy.stacks.requests import Row, job_versions, live_allocations
 
 _WORST_FIRST = ("failed", "failing", "blocked", "degraded", "deploying", "stopped")
@@ -88,7 +90,10 @@ def service_statuses(client: Client, name: str) -> list[ServiceStatus]:
     skipped = {step.job_id for step in attempt.steps if step.skipped} if attempt else set()
     for job, release in running_releases(client, state, history):
         health = job.health or JobHealth(state=job.status)
-        details = [without_job_versions(health.reason)] if health.reason else []
+        reason = without_job_versions(health.reason)
+        if JOB_FILE_KEY not in (state.jobs[job.id].get("Meta") or {}):
+            reason = in_compose_terms(reason)
+        details = [reason] if reason else []
         if job.id in skipped and health.state == "stopped":
             details = ["Left out by the rollback, until the next `up`"]
         details += unsaved_data(
