@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from jepsen_style.fixtures.postgres import base_image_archive
@@ -18,6 +19,9 @@ from tests.drill.test_default_hosts import VISITS, add_database, errors, lock_ho
 from tests.support.drill.default_site import default_site
 from tests.support.drill.drill_load import Stream
 from tests.support.drill.drill_releases import PREVIOUS, PREVIOUS_VERSION
+from tests.support.drill.queued_runs import QueuedRuns
+from tests.support.drill.warm_calls import WarmCalls
+from tests.support.drill.work_server import work_server
 from tests.support.s3_servers import s3_server
 from tests.support.upgrade.joined_cluster import release
 from tests.support.waiting import wait
@@ -160,13 +164,18 @@ def use_previous_tools(site, name):
         assert "hello from the SDK" in output
 
 
-def test_the_upgrade_fails_no_request_and_restarts_no_container(site):
-    before = containers(site)
-    with site.step("Upgrade"), visits(site) as requests:
-        site.nomadpy("cluster upgrade -yes")
-    assert not errors(requests)
-    assert all(version.startswith(__version__) for version in versions(site))
-    assert containers(site) == before
+def test_the_upgrade_fails_no_request_or_run_and_restarts_no_container(site):
+    with work_server() as ledger:
+        runs = QueuedRuns(site, ledger)
+        with previous_cli(site):
+            runs.submit()
+        before = containers(site)
+        with site.step("Upgrade"), visits(site) as requests:
+            site.nomadpy("cluster upgrade -yes")
+        assert not errors(requests)
+        assert all(version.startswith(__version__) for version in versions(site))
+        assert containers(site) == before
+        runs.finish()
 
 
 def test_the_previous_cli_and_sdk_work_before_and_after_finalization(site):
@@ -210,16 +219,31 @@ def restart_agent(site, host, delay_s=0):
     wait(lambda: not site.get("/v1/alerts/silences?namespace=*"), "the grace period to end")
 
 
-def test_agent_restarts_fail_no_request_and_restart_no_container(site):
+@contextlib.contextmanager
+def warm_runs(site):
+    """Send runs to warm workers during the block, and check that each has one result."""
+    with ThreadPoolExecutor() as pool, work_server() as ledger:
+        calls = WarmCalls(site, ledger)
+        try:
+            calls.start(pool)
+            yield
+        finally:
+            calls.stop()
+        calls.check()
+    site.nomadpy("job stop -purge echo")
+
+
+def test_agent_restarts_fail_no_request_or_run_and_restart_no_container(site):
     primary = lock_holder(site, json.loads(site.nomadpy("postgres status -json pg"))["ID"])
     assert primary
-    before = containers(site)
-    with site.step("Restart each agent"), visits(site) as requests:
-        for host in site.hosts:
-            # Heartbeats expire within 30 seconds. So does the primary's lock, which would cause a failover.
-            for delay_s in [0] * 5 if host is primary else [35]:
-                restart_agent(site, host, delay_s)
-    assert containers(site) == before
+    with warm_runs(site):
+        before = containers(site)
+        with site.step("Restart each agent"), visits(site) as requests:
+            for host in site.hosts:
+                # Heartbeats expire within 30 seconds. So does the primary's lock, which would cause a failover.
+                for delay_s in [0] * 5 if host is primary else [35]:
+                    restart_agent(site, host, delay_s)
+        assert containers(site) == before
     assert not errors(requests)
     assert 'network policy: error="node not found"' not in primary.journal()
 

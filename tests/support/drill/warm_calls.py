@@ -117,9 +117,12 @@ class WarmCalls:
 
         return wait(later, f"a warm run on {host.name}")[-1]
 
-    def check(self, interrupted):
-        """Stop calling, and compare the results with the ledger. interrupted: an execution that never responded."""
+    def stop(self):
         (self._directory / "stop").touch()
+
+    def check(self, interrupted=None):
+        """Stop calling, and compare the results with the ledger. interrupted: an execution that never responded."""
+        self.stop()
         done = self._caller.result()
         assert done.returncode == 0, done.stdout
         results = json.loads((self._directory / "responses.json").read_text())
@@ -129,7 +132,8 @@ class WarmCalls:
         assert sorted(executions) == list(range(len(results)))
         for number, (_, response) in enumerate(results):
             assert response in executions[number]
-        assert results[_number_of(interrupted)][1] != interrupted
+        if interrupted:
+            assert results[_number_of(interrupted)][1] != interrupted
         newest = self._site.get("/v1/job/echo/runs?per_page=1000")
         assert [run["ID"] for run in newest] == [run_id for run_id, _ in results[::-1]][:1000]
         repeated = sum(len(responses) > 1 for responses in executions.values())
