@@ -221,7 +221,7 @@ class Follower:
         if is_crashing:
             self._report_once(
                 "A task keeps exiting. In case it needs another service first, the deployment can wait until its "
-                f"healthy deadline, 5 minutes by default. To end it now, run: {fail}"
+                f"deadlines, 5 to 10 minutes by default. To end it now, run: {fail}"
             )
         for alloc in failed:
             if alloc.get("NextAllocation") or not (error := permanent_error(alloc)):
