@@ -126,10 +126,13 @@ async def _run(
         # Ready means that the ports are open. Waiting for a leader would deadlock servers that start one at a time.
         notifier.send("READY=1")
         _print_line("==> nomadpy agent started! Log data will stream in below:\n")
-        has_state = node.server is not None
-        cleanup.callback(
-            collect_what_is_new(SystemClock(), lambda: _rows(node), has_state=has_state)
+        stop_tuning = collect_what_is_new(
+            SystemClock(),
+            lambda: _rows(node),
+            has_state=node.server is not None,
+            has_followers=lambda: _has_followers(node),
         )
+        cleanup.callback(stop_tuning)
         sys.setswitchinterval(SWITCH_INTERVAL_S)
 
     loop, serving = asyncio.get_running_loop(), asyncio.current_task()
@@ -191,6 +194,12 @@ async def _stay_quarantined(guard: IdentityGuard, notifier: systemd.Notifier) ->
 
 def _rows(node: Node) -> int:
     return sum(map(len, node.server.store.snapshot().tables.values())) if node.server else 0
+
+
+def _has_followers(node: Node) -> bool:
+    if node.server is None:
+        return False
+    return node.server.raft.is_leader and len(node.server.raft.peers()) > 1
 
 
 def _print_line(line: str) -> None:

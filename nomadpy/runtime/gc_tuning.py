@@ -11,7 +11,8 @@ nothing, a server freezes new objects unscanned for a few seconds, and then samp
 
 Frozen objects can become garbage too, such as the runner of a finished allocation. Everything
 is therefore scanned when the heap has grown more than the state explains. That takes seconds on
-a large server, which does it at most once an hour.
+a large server, which does it at most once an hour. On a busy host, even a small server's scan can
+outlast the election timeout, so a leader waits until its heap has doubled.
 
 Python triggers a collection when allocations outnumber deallocations. State updates free as
 many objects as they create, so new objects would pile up uncollected. `collect_steadily` adds
@@ -45,8 +46,10 @@ GROWTH = 1.25
 SMALL_HEAP_BLOCKS = 2_000_000
 SMALL_HEAP_EVERY_S, SMALL_HEAP_GROWTH = 300.0, 1.1
 """The same two limits for a heap that takes a fraction of a second to scan."""
+LEADER_GROWTH = 2.0
+"""The growth factor for a leader with followers, whatever its size."""
 BLOCKS_OF_A_ROW = 40
-"""A heap with fewer blocks of memory for each row is mostly state. A running allocation has about 25."""
+"""The blocks of memory that each row explains, in addition to those of the code. A running allocation has about 25."""
 YOUNG_EVERY_S = 0.1
 FULL_AFTER_S = 0.005
 """When young collections have taken this long together, a full one follows."""
@@ -66,11 +69,20 @@ _OLDEST = 2
 class _Tuner:
     """A callback of the collector that decides what each collection scans."""
 
-    def __init__(self, clock: Clock, rows: Callable[[], int], *, has_state: bool) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        rows: Callable[[], int],
+        has_followers: Callable[[], bool],
+        *,
+        has_state: bool,
+    ) -> None:
         self._clock = clock
         self._rows = rows
+        self._has_followers = has_followers
         self._has_state = has_state
         self._smallest = sys.getallocatedblocks()
+        self._code_blocks = max(0, self._smallest - BLOCKS_OF_A_ROW * rows())
         self._checked_s = self._judged_s = self._sample_from_s = clock.monotonic()
         self._scans_everything = False
         self._started_cpu_s = self._sample_cpu_s = 0.0
@@ -113,18 +125,26 @@ class _Tuner:
             return False
         self._judged_s = now_s
         growth = SMALL_HEAP_GROWTH if is_small else GROWTH
-        return blocks >= max(growth * self._smallest, BLOCKS_OF_A_ROW * self._rows())
+        if self._has_followers():
+            growth = LEADER_GROWTH
+        explained = self._code_blocks + BLOCKS_OF_A_ROW * self._rows()
+        return blocks >= max(growth * self._smallest, explained)
 
 
 def collect_what_is_new(
-    clock: Clock, rows: Callable[[], int] = lambda: 0, *, has_state: bool = True
+    clock: Clock,
+    rows: Callable[[], int] = lambda: 0,
+    *,
+    has_state: bool = True,
+    has_followers: Callable[[], bool] = lambda: False,
 ) -> Callable[[], None]:
-    """Freeze all live objects and start tuning. Returns a function that stops it. `rows` counts
-    state rows from any thread.
+    """Freeze all live objects and start tuning. Returns a function that stops it.
+
+    rows: counts the state's rows. has_followers: whether a pause could cause an election. Any thread may call them.
     """
     before = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS, *YOUNGER_FIRST)
-    on_collection = _Tuner(clock, rows, has_state=has_state)
+    on_collection = _Tuner(clock, rows, has_followers, has_state=has_state)
 
     def end() -> None:
         gc.callbacks.remove(on_collection)

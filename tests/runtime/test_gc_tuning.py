@@ -8,6 +8,7 @@ import itertools
 import sys
 import weakref
 from collections.abc import Iterator
+from unittest import mock
 
 import pytest
 
@@ -117,6 +118,34 @@ def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
         gc.collect()
         assert gone() is not None
     finally:
+        end()
+
+
+@pytest.mark.parametrize(
+    ("blocks", "rows", "has_followers", "is_scanned"),
+    [
+        (890_000, 7_500, False, False),
+        (910_000, 7_500, False, True),
+        (1_190_000, 0, True, False),
+        (1_200_000, 0, True, True),
+        (1_900_000, 40_000, True, False),
+    ],
+)
+def test_a_server_is_scanned_only_for_unexplained_growth_and_a_leader_only_once_it_has_doubled(
+    monkeypatch, blocks, rows, has_followers, is_scanned
+) -> None:
+    heap = {"blocks": 600_000, "rows": 0}
+    monkeypatch.setattr(sys, "getallocatedblocks", lambda: heap["blocks"])
+    monkeypatch.setattr(gc, "unfreeze", unfreeze := mock.Mock())
+    clock = ManualClock()
+    end = collect_what_is_new(clock, lambda: heap["rows"], has_followers=lambda: has_followers)
+    try:
+        heap.update(blocks=blocks, rows=rows)
+        clock.now_s += EVERYTHING_EVERY_S
+        gc.collect()
+        assert unfreeze.called == is_scanned
+    finally:
+        monkeypatch.undo()
         end()
 
 
