@@ -138,7 +138,7 @@ def import_(call: Call) -> int:
         if options.text("out"):
             _write(stack, options.text("out"))
         if lock:
-            return apply(call, stack, lock, awaits_dependencies=_is_kubernetes(format_))
+            return apply(call, stack, lock, awaits_dependencies=_canonical(format_) == "kubernetes")
     if not options.text("out"):
         say("\n".join(job.text for job in stack.jobs).rstrip("\n"))
         if (
@@ -175,7 +175,7 @@ def converted(
         raise UsageError(
             "-semantics must be compose or swarm, and applies only to the compose format"
         )
-    is_kubernetes = _is_kubernetes(format_)
+    is_kubernetes = _canonical(format_) == "kubernetes"
     inputs.compose_semantics = semantics == "compose"
     if inputs.compose_semantics and call.options.on("apply"):
         inputs.cluster = describe(call.client, inputs.namespace or "default", warn)
@@ -187,7 +187,7 @@ def converted(
                 "so the jobs get no network_policy blocks unless their stack uses -cluster-network."
             )
         inputs.cluster = Cluster(bool(network))
-    is_compose = ALIASES.get(format_.lower(), format_.lower()) == "compose"
+    is_compose = _canonical(format_) == "compose"
     if call.options.on("map-host-dirs") and not is_compose:
         raise UsageError("-map-host-dirs applies only to the compose format")
     if call.options.on("cluster-network") and not (is_compose or is_kubernetes):
@@ -211,8 +211,8 @@ def converted(
     return stack
 
 
-def _is_kubernetes(format_: str) -> bool:
-    return format_.lower() in ("kubernetes", "k8s")
+def _canonical(format_: str) -> str:
+    return ALIASES.get(format_.lower(), format_.lower())
 
 
 def deploy_lock(call: Call) -> DeployLock:

@@ -13,7 +13,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import each_line, say, table, warn
-from nomadpy.cli.core.terminal import wants_color
+from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.display import is_live, wrapped
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
 from nomadpy.cli.progress.stack_log import PlainFollower, StackLog
@@ -21,6 +21,7 @@ from nomadpy.cli.progress.stack_screen import QuietFollower, StackListener, Stac
 from nomadpy.cli.progress.stderr_tail import stderr_tail
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.models.jobs.health import JobHealth
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import NOT_PLACED
@@ -33,6 +34,7 @@ from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.reporting.databases import database_summary
 from nomadpy.stacks.reporting.protection import protection_summary
+from nomadpy.stacks.reporting.vocabulary import in_compose_terms
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
 
@@ -257,7 +259,8 @@ def services_table(client: Client, state: StackState, history: History) -> str:
         health = job.health or JobHealth(state=job.status)
         running = f"{health.running}/{health.desired}" if job.health else "-"
         reason = without_job_versions(health.reason) or "-"
-        if isinstance(client.listener, StackListener):
-            reason = client.listener.reworded(reason)
+        is_for_people = isinstance(client.listener, StackListener) or is_terminal(sys.stdout)
+        if is_for_people and JOB_FILE_KEY not in (state.jobs[job.id].get("Meta") or {}):
+            reason = in_compose_terms(reason)
         rows.append((job.id, release, health.state, running, reason))
     return table("Job|Release|Health|Running|Reason", rows)
