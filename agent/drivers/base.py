@@ -473,7 +473,7 @@ class ResizesTasks(Protocol):
     async def resize(self, task: TaskConfig) -> bool:
         """Apply this config's size, and return whether the memory limit changed. Idempotent.
 
-        Raises DriverError, and changes nothing if the task uses too much memory for its new limit.
+        Raises DriverError. If the task uses too much memory for its new limit, only its CPU changes.
         """
         ...
 

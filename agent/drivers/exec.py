@@ -199,14 +199,15 @@ class ExecDriver(SupervisedDriver):
     async def resize(self, task: TaskConfig) -> bool:
         """See ResizesTasks."""
         running, limits = self._find(task.id), _limits(task, 0)
+        resized = msgspec.structs.replace(running.config, resources=task.resources)
+        await self._cpu.add(resized, running.cgroups)
         has_new_limit = await asyncio.to_thread(
             memory_limits.set_limits,
             running.cgroups,
             limit_mb=limits.memory_mb,
             reserved_mb=limits.reserved_mb,
         )
-        running.config = msgspec.structs.replace(running.config, resources=task.resources)
-        await self._cpu.add(running.config, running.cgroups)
+        running.config = resized
         return has_new_limit
 
     async def notices(self, task_id: str) -> AsyncIterator[str]:

@@ -86,6 +86,7 @@ def test_a_task_grows_and_shrinks_across_agent_restarts(cluster, image, driver):
 
     api.put("/v1/jobs", {"Job": sized(200, 32)})
     assert re.search(r"it uses 4\d MiB", wait(pending_events, "a warning")[0]["DisplayMessage"])
+    assert cpu_weight(pid) == weight
     agent.kill()
     agent.start()
     wait(lambda: len(pending_events()) == 2, "the next agent's attempt")

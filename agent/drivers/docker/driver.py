@@ -577,9 +577,15 @@ class DockerDriver:
         """See ResizesTasks."""
         running, config = self._find(task.id), decode(task.config, DockerTaskConfig)
         limits = resource_limits(config, task, self._policy, self._core_mhz)
-        has_new_limit = await update_size(self._engine, running.container, running.cgroups, limits)
-        running.config = msgspec.structs.replace(running.config, resources=task.resources)
-        await self._cpu.add(running.config, running.cgroups, parse_ids(config.cpuset_cpus))
+        resized = msgspec.structs.replace(running.config, resources=task.resources)
+        try:
+            has_new_limit = await update_size(
+                self._engine, running.container, running.cgroups, limits
+            )
+        finally:
+            # Any update makes the runtime write its own CPU settings again.
+            await self._cpu.add(resized, running.cgroups, parse_ids(config.cpuset_cpus))
+        running.config = resized
         return has_new_limit
 
     async def destroy(self, task_id: str) -> None:
