@@ -47,13 +47,18 @@ def host_cores(config: FingerprintConfig) -> frozenset[int]:
     return present - reservable.difference(parse_ids(config.reserved_cores))
 
 
+def missing_cores(*lists: str) -> str:
+    """Return the cores in lists such as "0-3,6" that this process cannot run on, in the same form."""
+    listed = {core for text in lists for core in parse_ids(text)}
+    return format_ids(sorted(listed - os.sched_getaffinity(0)))
+
+
 def warn_of_missing_cores(config: FingerprintConfig) -> None:
     """Log the configured cores that this process cannot run on."""
-    listed = {*parse_ids(config.reservable_cores), *parse_ids(config.reserved_cores)}
-    if missing := sorted(listed - os.sched_getaffinity(0)):
+    if missing := missing_cores(config.reservable_cores, config.reserved_cores):
         log.warning(
             "reservable_cores or reserved.cores lists cores that this host lacks; ignoring them",
-            cores=format_ids(missing),
+            cores=missing,
         )
 
 

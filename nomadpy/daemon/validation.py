@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from nomadpy.agent.fingerprint.cpu import missing_cores
 from nomadpy.agent.servers import discovery
 from nomadpy.config.client_options import check_options
 from nomadpy.config.keyring import keyring_settings
@@ -28,6 +29,11 @@ def check_startup(config: Config) -> list[str]:
         config.server.enabled or client.servers or client.server_join.retry_join
     ):
         warnings.append("client.servers is empty, so the agent starts only with the -servers flag.")
+    if client.enabled and (cores := missing_cores(client.reservable_cores, client.reserved.cores)):
+        warnings.append(
+            f"client.reservable_cores or client.reserved.cores lists cores that this host lacks: {cores}. "
+            "The agent ignores them."
+        )
     return warnings + discovery.problems(config)
 
 

@@ -84,3 +84,12 @@ def test_any_text_is_read_or_rejected_with_the_options_name(text):
             option.read({name: text})
         except ValueError as error:
             assert name in str(error)  # noqa: PT017
+
+
+@pytest.mark.parametrize(
+    "setting", ['reserved { cores = "9998-9999" }', 'reservable_cores = "9998,9999"']
+)
+def test_validation_warns_of_cores_that_the_host_lacks(setting):
+    text = f'data_dir = "/data"\nclient {{\nenabled = true\nservers = ["a"]\n{setting}\n}}'
+    (warning,) = check_startup(load_text(text))
+    assert "cores that this host lacks: 9998-9999" in warning
