@@ -89,6 +89,8 @@ class Resizes:
         node = row.node
         if RESIZING not in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(","):
             return f"node {node.name} runs an older version of nomadpy"
+        if growth == ZERO:
+            return ""
         if growth.memory_mb and "memory" in pressure_of(node):
             return f"node {node.name} is under memory pressure"
         cpu, memory_mb = row.cpu + growth.cpu, row.memory_mb + growth.memory_mb

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.allocations.terminal_status import client_terminal, server_terminal
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.plan import AllocStop, Plan
@@ -54,7 +55,8 @@ def node_plan_fits(
 ) -> tuple[bool, str]:
     """Return whether `wanted` fits on the node with these allocations, and the reason if it does not.
 
-    Stops always fit. In-place updates do not require the node to accept new allocations.
+    Stops always fit, and so do in-place updates that keep their resources, even on a node that has lost capacity.
+    In-place updates do not require the node to accept new allocations.
     """
     if not wanted.placements:
         return True, ""
@@ -70,6 +72,8 @@ def node_plan_fits(
         if stop.desired_status != "run" and stop.alloc_id in present:
             leaving[stop.alloc_id] = present.pop(stop.alloc_id)
     new = [alloc for alloc in wanted.placements if alloc.id not in present]
+    if not new and all(_holds_the_same(present[alloc.id], alloc) for alloc in wanted.placements):
+        return True, ""
     if not all(_devices_exist(node, alloc) for alloc in new):
         return False, "device is not there"
     present.update({alloc.id: alloc for alloc in wanted.placements})
@@ -78,6 +82,10 @@ def node_plan_fits(
         return False, result.dimension
     held = taken_by_leaving(new, present.values(), leaving.values())
     return not held, held
+
+
+def _holds_the_same(before: Allocation, after: Allocation) -> bool:
+    return usage(before) == usage(after) and ports_of(before) == ports_of(after)
 
 
 def _devices_exist(node: Node, alloc: Allocation) -> bool:

@@ -290,6 +290,8 @@ class NodeTable:
         shortage = first_shortage(row.have, cpu, memory_mb, disk_mb)
         if not shortage and row.have.max_allocs and count > row.have.max_allocs:
             shortage = "max allocations exceeded"
+        if shortage and not new:
+            return node_plan_fits(node, self.allocs(node_id), wanted)
         return not shortage, shortage
 
     def alloc(self, node_id: str, alloc_id: str) -> Allocation | None:
