@@ -34,6 +34,7 @@ from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.remaining_quota import quota_room
 from nomadpy.scheduler.planned_allocs import new_allocation, updated_in_place
+from nomadpy.scheduler.reconcile.alloc_sets import is_unproven
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.scheduler.reconcile.nodes import NodeWork, reconcile_nodes, stop_surplus
 from nomadpy.scheduler.reconcile.reschedule import delay, extended_tracker, next_attempt, policy_of
@@ -267,11 +268,14 @@ class _NodePass:
 
     def _adopt(self, job: Job, work: NodeWork) -> None:
         """Add running allocations to the new deployment, which reevaluates their health."""
-        groups_to_place = {placement.group for placement in work.places}
-        groups_to_place.update(alloc.task_group for alloc in work.destructive)
+        unfinished = {placement.group for placement in work.places}
+        unfinished.update(alloc.task_group for alloc in work.destructive)
+        unfinished.update(
+            alloc.task_group for alloc in self._allocs if is_unproven(alloc, self._rollout.retried)
+        )
         for alloc in self._allocs:
             if (
-                alloc.task_group in groups_to_place
+                alloc.task_group in unfinished
                 and not terminal(alloc)
                 and alloc.id not in self._outcome.stops
                 and same_version(alloc.job, job)

@@ -195,3 +195,52 @@ async def test_a_release_without_a_deployment_fails_if_its_task_cannot_shrink():
         await world.until(lambda: release().has_result, seconds=200)
         assert "is waiting to resize to 100 MHz and 200 MiB" in release().failure.reason
         await until_sized(world, client, 400)
+
+
+@pytest.mark.parametrize("kind", ["service", "system"])
+async def test_running_the_job_again_retries_a_deployment_that_failed_on_a_resize(kind):
+    update = rolling(MinHealthyTime=0, HealthyDeadline=20 * SECOND, ProgressDeadline=30 * SECOND)
+
+    async def deploy(memory_mb):
+        earlier = {deployment.id for deployment in world.state.deployments()}
+        await world.register(sized(memory_mb, Type=kind, Update=update))
+        await asyncio.sleep(60)
+        return [d.status for d in world.state.deployments() if d.id not in earlier]
+
+    async with host() as (world, client):
+        assert await deploy(800) == ["successful"]
+        client.driver.used_mb = 500
+        assert await deploy(200) == ["failed"]
+        reason = (await world.get(jobs.HEALTH, "db"))["Reason"]
+        assert reason.endswith('task "task" could not be resized: it uses 500 MiB')
+        assert await deploy(200) == ["failed"]
+        client.driver.used_mb = 0
+        assert await deploy(200) == ["successful"]
+        assert (await world.get(jobs.HEALTH, "db"))["State"] == "healthy"
+        assert await deploy(200) == []
+        await until_sized(world, client, 200)
+        assert len(client.driver.started) == 1
+
+
+@pytest.mark.parametrize("kind", ["service", "system"])
+async def test_a_node_that_lost_capacity_still_takes_updates_that_need_no_more_room(kind):
+    async with host() as (world, client):
+        await world.register(sized(600, Type=kind))
+        await until_sized(world, client, 600)
+        await client.crash(power=False)
+        resources = client.node.node_resources
+        memory = msgspec.structs.replace(resources.memory, memory_mb=500)
+        client.node = msgspec.structs.replace(
+            client.node, node_resources=msgspec.structs.replace(resources, memory=memory)
+        )
+        client.start()
+        await asyncio.sleep(20)
+
+        await world.register(sized(600, Type=kind, Priority=60))
+        await world.until(lambda: [alloc.job.version for alloc in world.state.allocs()] == [1])
+        await world.register(sized(700, Type=kind))
+        await asyncio.sleep(20)
+        await until_sized(world, client, 600)
+        await world.register(sized(400, Type=kind))
+        await until_sized(world, client, 400)
+        assert len(client.driver.started) == 1

@@ -28,6 +28,7 @@ _NOT_A_FAILURE = ("", "Interrupted by the host")
 VOLUME_CONFLICT_DETAIL = "volume_conflict"
 _MISSING_INPUT = re.compile(r"Templates are waiting for |Missing: ")
 _CHECK_RESTART = re.compile(r'healthcheck: check "(?P<name>.*)" unhealthy', re.DOTALL)
+_RESIZE = re.compile(r'Resize of task "(?P<name>.*?)" \((?P<why>.*)\) not passing by .*', re.DOTALL)
 _CHECK = re.compile(
     r'(?:Check|Health check of task) "(?P<name>.*?)"(?: \((?P<result>.*)\))?'
     rf"(?: of a service)? (?:is failing|has not passed yet|{OUT_OF_RETRIES}|not passing by .*)",
@@ -139,6 +140,12 @@ def failing_check(event: TaskEvent, *, with_result: bool) -> str:
         return f'the image health check of task "{match["name"]}" is failing'
     result = f" ({match['result']})" if with_result and match["result"] else ""
     return f'health check "{match["name"]}" is failing{result}'
+
+
+def failed_resize(event: TaskEvent) -> str:
+    """Describe the resize that an event reports as having missed its deadline, or return "" for other events."""
+    match = _RESIZE.fullmatch(event.display_message)
+    return f'task "{match["name"]}" could not be resized: {match["why"]}' if match else ""
 
 
 def _cause(events: Sequence[TaskEvent]) -> Failure | None:

@@ -151,6 +151,13 @@ def retried_deployment(latest: Deployment, evaluation: Evaluation) -> str:
     return latest.id if is_user_triggered and latest.status == "failed" else ""
 
 
+def is_unproven(alloc: Allocation, retried: str) -> bool:
+    """Whether a live allocation never became healthy in the failed deployment that is being retried."""
+    if not retried or alloc.deployment_id != retried or terminal(alloc):
+        return False
+    return alloc.deployment_status is None or not alloc.deployment_status.healthy
+
+
 def _sort_terminal(
     sets: AllocSets,
     alloc: Allocation,

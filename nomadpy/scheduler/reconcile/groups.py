@@ -24,6 +24,7 @@ from nomadpy.scheduler.reconcile.alloc_sets import (
     classify,
     disconnect_rules,
     is_gone,
+    is_unproven,
     lost_while_stopping,
     replaced_while_unknown,
 )
@@ -167,7 +168,13 @@ class GroupReconciler:
         unchanged, in_place, destructive = self._compare(
             job, group, kept, {alloc.id for alloc in waiting}
         )
-        if self._rollout.retried and (sets.failed_now or destructive or len(kept) < group.count):
+        retried = self._rollout.retried
+        if retried and (
+            sets.failed_now
+            or destructive
+            or len(kept) < group.count
+            or any(is_unproven(alloc, retried) for alloc in unchanged)
+        ):
             # They join the new deployment, which reevaluates their health.
             in_place += [alloc for alloc in unchanged if not terminal(alloc)]
             unchanged = [alloc for alloc in unchanged if terminal(alloc)]

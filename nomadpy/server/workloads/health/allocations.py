@@ -11,7 +11,12 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.outcome import Cause, end_of, has_timed_out
-from nomadpy.models.allocations.task_failure import failing_check, last_failure, missing_input
+from nomadpy.models.allocations.task_failure import (
+    failed_resize,
+    failing_check,
+    last_failure,
+    missing_input,
+)
 from nomadpy.models.jobs.health import DEGRADED, DEPLOYING, FAILING, HEALTHY
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.models.jobs.service import UNVERIFIED, ServiceRegistration
@@ -329,6 +334,8 @@ def _unhealthy(alloc: Allocation, group: TaskGroup, decided_ns: int, check: Caus
         if event.type != "Alloc Unhealthy":
             continue
         if text := failing_check(event, with_result="script" not in _check_types(group)):
+            return Cause(text, decided_ns, alloc.id, task)
+        if text := failed_resize(event):
             return Cause(text, decided_ns, alloc.id, task)
         text = f'task "{task}" did not become healthy before healthy_deadline'
         return check or Cause(text, decided_ns, alloc.id, task)
