@@ -184,6 +184,13 @@ def test_a_servers_suggestion_keeps_the_users_target(agent, capsys):
     assert "Add" not in run(capsys, "job", "status")[2]
 
 
+@pytest.mark.parametrize("flag", ["-max-moves", "-max-per-job"])
+def test_a_rebalance_limit_of_zero_gets_a_warning(agent, capsys, flag):
+    agent.default = {"Moves": [], "Goal": "pack"}
+    assert f"{flag}=0 selects the default" in run(capsys, "rebalance", f"{flag}=0")[2]
+    assert not run(capsys, "rebalance", f"{flag}=1")[2]
+
+
 def test_the_suggested_rebalance_is_the_one_that_was_previewed(agent, capsys):
     move = dict.fromkeys(("AllocID", "Name", "FromNode", "ToNode"), "x")
     figures = dict.fromkeys(("NodesUsedBefore", "NodesUsedAfter", "ScoreBefore", "ScoreAfter"), 1)

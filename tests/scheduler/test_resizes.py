@@ -11,6 +11,7 @@ from nomadpy.models.nodes.node import FEATURES, FEATURES_ATTRIBUTE, PRESSURE_ATT
 from nomadpy.models.nodes.outside_load import OUTSIDE_LOAD_ATTRIBUTE
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec
 from nomadpy.scheduler.capacity.fit import usage
+from nomadpy.scheduler.explain.obstacles import explain_job
 from nomadpy.state import schema
 from tests.support.scheduler.scheduling_world import (
     NAMESPACE,
@@ -121,6 +122,14 @@ def test_a_resize_that_fits_nowhere_waits_and_then_happens_in_place():
         [waiting.id],
         [(500, 900)],
     )
+
+
+def test_advice_names_the_size_that_fits_in_place():
+    world = world_of("a")
+    update(world, database(), database(1200))
+    stored = world.snapshot.job(NAMESPACE, "db")
+    (group,) = explain_job(stored, world.snapshot, world.entropy, now_ns=world.now).groups
+    assert group.suggestions[0].endswith("It would fit with memory <= 1,000")
 
 
 def test_an_older_client_would_ignore_a_resize_so_its_allocation_is_replaced():

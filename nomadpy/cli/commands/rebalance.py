@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, Options, UsageError, number, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, section, short, table, warn
 
@@ -37,8 +37,8 @@ def rebalance(call: Call) -> int:
         raise UsageError(f'invalid value "{goal}" for flag -goal: use pack, spread or relieve')
     body = {
         "Goal": goal,
-        "MaxMoves": options.number("max-moves") or 10,
-        "MaxPerJob": options.number("max-per-job") or 1,
+        "MaxMoves": _limit(options, "max-moves", 10),
+        "MaxPerJob": _limit(options, "max-per-job", 1),
         "JobID": options.text("job"),
         "Namespace": call.client.settings.namespace if options.text("job") else "",
         "DryRun": not options.on("run"),
@@ -75,3 +75,10 @@ def rebalance(call: Call) -> int:
         hint = format_command(call.client.settings, "rebalance", ["-run", *flags])
         say(f"To apply these moves, run: {hint}")
     return 0
+
+
+def _limit(options: Options, flag: str, default: int) -> int:
+    value = options.number(flag)
+    if value == 0:
+        warn(f"Warning: -{flag}=0 selects the default of {default}. To move nothing, omit -run.")
+    return value or default

@@ -124,7 +124,7 @@ def _excess(row: NodeRow, *, counts_outside: bool) -> dict[int, int]:
     capacity = Load(row.have.cpu, row.have.memory_mb, row.have.disk_mb)
     excesses = {}
     for index, name in enumerate(Load._fields):
-        excess = reserved[index] + outside[index] - capacity[index] if outside[index] else 0
+        excess = reserved[index] + outside[index] - capacity[index]
         if name in pressure_of(row.node):
             excess = max(excess, round(PRESSURE_SHARE * capacity[index]))
         if excess > 0:

@@ -230,7 +230,7 @@ class _Inspector:
             group=group,
             wanted=required,
             nodes=self._nodes,
-            rows=[row for row in map(self._row, self._nodes) if row is not None],
+            rows=[row for row in map(self._state, self._nodes) if row is not None],
             verdicts=verdicts,
             ask=placer.ask,
             preemption_would_help=bool(missing and not fitting)

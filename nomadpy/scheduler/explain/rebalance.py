@@ -250,7 +250,7 @@ class _Search:
     def _movable(self, row: NodeRow) -> Iterable[Allocation]:
         """Return a node's running allocations whose jobs are in a steady state, oldest first.
 
-        For relief, the largest come first, so that fewer have to move.
+        For relief, those that help the most come first, so that fewer have to move.
         """
         request = self._request
         chosen = [
@@ -265,8 +265,14 @@ class _Search:
         ]
         chosen.sort(key=lambda alloc: (alloc.create_index, alloc.id))
         if self._goal == RELIEVE:
-            chosen.sort(key=lambda alloc: -usage(alloc).memory_mb)
+            chosen.sort(key=lambda alloc: self._urgency_without(row, usage(alloc)))
         return chosen
+
+    def _urgency_without(self, row: NodeRow, amount: Amount) -> float:
+        self._balance.add(row, amount, -1)
+        urgency = self._balance.urgency(row)
+        self._balance.add(row, amount, 1)
+        return urgency
 
     def _at_rest(self, alloc: Allocation) -> bool:
         job = self._snapshot.job(alloc.namespace, alloc.job_id)

@@ -21,8 +21,8 @@ from nomadpy.models.scheduling.explanation import NodeVerdict
 from nomadpy.models.statuses import REBOOTING
 from nomadpy.scheduler.explain.trials import Placed, Trials
 from nomadpy.scheduler.operators import holds
+from nomadpy.scheduler.placement.cluster import NodeState
 from nomadpy.scheduler.placement.feasibility import Requirements, has_driver, resolve
-from nomadpy.scheduler.placement.node_table import NodeRow
 from nomadpy.scheduler.placement.resource_request import GroupAsk
 
 HAS_ITS_SHARE = (
@@ -67,6 +67,7 @@ _Sizes = dict[_Dimension, int]
 class Facts(msgspec.Struct, frozen=True):
     """The inputs to the suggestions.
 
+    rows: the nodes' usage, without the allocations that the group replaces.
     held: messages about sticky volumes that pin the group to a node. halted: why nothing is being placed even
     though nodes may have capacity, or "". over_quota: the namespace quota limits that one more allocation would
     exceed, each prefixed with the quota name. missing: how many allocations are not placed. trials: checks the fixes.
@@ -76,7 +77,7 @@ class Facts(msgspec.Struct, frozen=True):
     group: TaskGroup
     wanted: Requirements
     nodes: Sequence[Node]
-    rows: Sequence[NodeRow]
+    rows: Sequence[NodeState]
     verdicts: Sequence[NodeVerdict]
     ask: GroupAsk
     preemption_would_help: bool
@@ -378,7 +379,7 @@ def _sizes(facts: Facts) -> list[str]:
 
 
 def _shortage(
-    facts: Facts, dimension: _Dimension, rows: Sequence[NodeRow], *, is_usable: bool
+    facts: Facts, dimension: _Dimension, rows: Sequence[NodeState], *, is_usable: bool
 ) -> str:
     """Describe a request that none of the nodes has room for, or return "". is_usable: only their size is in the way."""
     _, name, setting, unit = dimension
@@ -420,10 +421,10 @@ def _smaller(facts: Facts, dimension: _Dimension) -> list[_Sizes]:
     return [{dimension: size} for size in dict.fromkeys(sizes) if size > 0]
 
 
-def _smaller_together(facts: Facts, rows: Sequence[NodeRow]) -> list[_Sizes]:
+def _smaller_together(facts: Facts, rows: Sequence[NodeState]) -> list[_Sizes]:
     """Return the sizes at which all missing allocations fit on the one node that needs the smallest cuts."""
 
-    def cuts(row: NodeRow) -> dict[_Dimension, tuple[int, int]]:
+    def cuts(row: NodeState) -> dict[_Dimension, tuple[int, int]]:
         amount, shrunk = facts.ask.amount(row.have), {}
         for dimension in _DIMENSIONS:
             room = getattr(row.have, dimension.field) - getattr(row, dimension.field)

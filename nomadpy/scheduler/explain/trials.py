@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.jobspec.validation.group import group_errors
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.operator import PreemptionConfig
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -20,6 +21,7 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.capacity.fit import Amount
 from nomadpy.scheduler.explain.what_if import World
+from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.transaction import Transaction
@@ -160,12 +162,20 @@ class Trials:
         has_placed = any(
             alloc.task_group == group.name
             and not terminal(alloc)
-            and self._snapshot.alloc(alloc.id) is None
+            and self._is_new_or_resized(alloc)
             for alloc in world.snapshot().allocs_by_job(*key)
         )
         if not has_placed:
             return Placed.NONE
         return Placed.SOME if group.name in decision.failed_tg_allocs else Placed.ALL
+
+    def _is_new_or_resized(self, alloc: Allocation) -> bool:
+        before = self._snapshot.alloc(alloc.id)
+        if before is None:
+            return True
+        if before.job is None or alloc.job is None or same_version(before.job, alloc.job):
+            return False
+        return needs_replacement(before.job, alloc.job, alloc.task_group)
 
 
 def _dynamic(networks: list[NetworkResource]) -> list[NetworkResource]:

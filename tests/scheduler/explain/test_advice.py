@@ -143,6 +143,15 @@ def test_size_covers_every_allocation_and_resource(count, cpu, memory, ending) -
     assert suggestions(world, make_job("app", group))[-1].endswith(ending)
 
 
+def test_free_capacity_includes_that_of_the_allocation_to_replace() -> None:
+    world = World()
+    world.add_nodes(make_node("a", memory=1000))
+    for name, memory in (("other", 300), ("app", 600)):
+        world.deploy(make_job(name, make_group(tasks=[make_task(memory=memory)])))
+    (text,) = suggestions(world, make_job("app", make_group(tasks=[make_task(memory=800)])))
+    assert text.endswith("a has the most, with 700. It would fit with memory <= 700")
+
+
 def test_fixes_that_would_place_nothing_are_left_out() -> None:
     world = World()
     world.add_nodes(make_node("a"))
@@ -233,6 +242,27 @@ def test_overloaded_node_loses_only_as_much_as_it_must() -> None:
     carry_out(world, proposal, random.Random(1))
     assert counts(world)[0] == 4
     assert "a" not in {move.to_node for move in propose(world).moves}
+
+
+def test_relief_moves_the_allocation_that_holds_the_scarce_resource() -> None:
+    world = World()
+    world.add_nodes(make_node("a", 2000, 2000))
+    for name, cpu, memory in (("cache", 100, 1000), ("encoder", 1000, 100)):
+        job = make_job(name, make_group(tasks=[make_task(cpu=cpu, memory=memory)]))
+        world.deploy(job)
+        world.report(*world.live(job))
+    world.add_nodes(make_node("b", 2000, 2000))
+    report_load(world, "a", cpu=1400)
+    assert [move.job_id for move in propose(world).moves] == ["encoder"]
+
+
+def test_node_that_lost_capacity_is_relieved() -> None:
+    world = crowded_node()
+    world.change_node("a", node_resources=make_node("a", 2000, 1300).node_resources)
+    proposal = propose(world)
+    assert proposal.goal == "relieve"
+    carry_out(world, proposal, random.Random(1))
+    assert counts(world)[0] == 4
 
 
 def test_nearly_full_node_is_relieved() -> None:

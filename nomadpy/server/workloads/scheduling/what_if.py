@@ -69,7 +69,7 @@ class WhatIf:
         _check(request)
         snapshot = core.snapshot()
         if request.job_id and snapshot.job(request.namespace or "default", request.job_id) is None:
-            raise NotFoundError("job not found")
+            raise NotFoundError(f'job "{request.job_id}" not found')
         now_ns = core.clock.now_ns()
         log_format = core.log_format()
         sets_targets = log_format >= LOAD_FORMAT

@@ -52,6 +52,8 @@ async def test_moves_are_previewed_and_then_applied() -> None:
         assert len(first.wanted()) == 2
         with pytest.raises(NomadError, match="goal must be pack, spread or relieve"):
             await world.call(scheduler.REBALANCE, Rebalance(request=RebalanceRequest(goal="best")))
+        with pytest.raises(NomadError, match='job "e" not found'):
+            await world.call(scheduler.REBALANCE, Rebalance(request=RebalanceRequest(job_id="e")))
 
 
 async def test_concurrent_requests_respect_group_availability() -> None:
