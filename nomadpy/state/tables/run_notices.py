@@ -16,7 +16,7 @@ from nomadpy.state.schema import ALERT_CHANNELS, RUN_NOTICES
 
 
 def enqueue(tx: Transaction, run: Run, channel: str, size: int = 0) -> None:
-    """Queue a notice, even if the channel does not exist yet. It lasts as long as the run's record. size: the result's."""
+    """Queue a notice, even if the channel does not exist yet. The result does not expire before it is sent. size: the result's."""
     notice = RunNotice(run_id=run.id, namespace=run.namespace, channel=channel, number=tx.index)
     if tx.log_format() >= QUEUE_FORMAT:
         notice = replace(notice, job_id=run.job_id, size=size)

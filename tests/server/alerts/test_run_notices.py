@@ -8,8 +8,8 @@ import pytest
 
 from nomadpy.runtime.errors import DefiniteError
 from tests.support.server.alert_world import Outbox, alerts
-from tests.support.server.run_world import finish, submit, work
-from tests.support.server.server_world import running
+from tests.support.server.run_world import finish, pass_retention_time, submit, work
+from tests.support.server.server_world import SECOND, running
 
 KEY = b"k" * 32
 CHANNEL = {"type": "runs", "secret": "whsec_" + base64.b64encode(KEY).decode()}
@@ -49,6 +49,18 @@ async def test_results_wait_for_a_missing_channel_and_raise_an_alert(receiver):
         await world.until(lambda: alerts(world, "channel-failing"), seconds=400)
         await outbox.add_channel("app", "default", **CHANNEL)
         await world.until(lambda: outbox.events("app"))
+
+
+async def test_a_result_does_not_expire_before_its_notice_is_delivered(receiver):
+    async with running() as world:
+        outbox = Outbox(world, receiver)
+        await world.register(work(RunPolicy={"Notify": "app", "Retention": 3600 * SECOND}))
+        run = await finish(await world.node(), await submit(world))
+        await pass_retention_time(world, 7200)
+        await asyncio.sleep(600)
+        await outbox.add_channel("app", "default", **CHANNEL)
+        await world.until(lambda: outbox.events("app"))
+        await world.until(lambda: world.state.run(run["ID"]) is None, seconds=700)
 
 
 async def test_a_notice_that_the_receiver_rejects_does_not_block_the_rest(receiver):

@@ -13,7 +13,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.state.schema import RUN_SEGMENTS, RUNS
+from nomadpy.state.schema import RUN_NOTICES, RUN_SEGMENTS, RUNS
 from nomadpy.state.tables import run_limits
 
 log = logs.get(__name__)
@@ -51,10 +51,13 @@ class RunRetention(Duty):
                 return
 
     def _expired(self, clock_ns: int) -> list[str]:
+        """A result stays until its notice has been delivered."""
         snapshot = self._core.snapshot()
+        notices = snapshot.rows(RUN_NOTICES)
         run_ids = (
             row.run.id
             for namespace in snapshot.namespaces()
             for row in run_limits.expired(snapshot, namespace.name, clock_ns)
+            if notices.get(row.run.id) is None
         )
         return list(itertools.islice(run_ids, IN_ONE_ENTRY))
