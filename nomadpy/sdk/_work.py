@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
+import os
 import shutil
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.runtime.errors import ValidationError
 
 
@@ -23,12 +26,12 @@ class Work:
     @functools.cached_property
     def input_dir(self) -> Path:
         """The directory with the run's input files."""
-        return Path(tempfile.mkdtemp(prefix="run-inputs-"))
+        return Path(tempfile.mkdtemp(prefix=f"{_prefix()}inputs-"))
 
     @functools.cached_property
     def output_dir(self) -> Path:
         """The directory whose files become the run's outputs."""
-        return Path(tempfile.mkdtemp(prefix="run-outputs-"))
+        return Path(tempfile.mkdtemp(prefix=f"{_prefix()}outputs-"))
 
 
 def outputs_of(work: Work) -> dict[str, Path]:
@@ -39,6 +42,8 @@ def outputs_of(work: Work) -> dict[str, Path]:
     for path in sorted(work.output_dir.rglob("*")):
         name = path.relative_to(work.output_dir).as_posix()
         if path.is_file():
+            if problem := name_problem(name):
+                raise ValidationError(f"The output {name!r} has an invalid name: {problem}.")
             outputs[name] = path
         elif path.is_symlink() or not path.is_dir():
             raise ValidationError(f"The output {name!r} is neither a file nor a link to one.")
@@ -49,4 +54,17 @@ def remove_files(work: Work) -> None:
     """Delete the directories that the run used."""
     for name in ("input_dir", "output_dir"):
         if directory := vars(work).pop(name, None):
-            shutil.rmtree(directory)
+            # The function may have moved or deleted it.
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(directory)
+
+
+def remove_abandoned_files() -> None:
+    """Delete the directories of this allocation's runs, which a process that was stopped or has crashed leaves behind."""
+    for directory in Path(tempfile.gettempdir()).glob(f"{_prefix()}*"):
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def _prefix() -> str:
+    """Workers without a container share the host's temporary directory."""
+    return f"run-{os.environ.get('NOMAD_ALLOC_ID') or os.getpid()}-"

@@ -22,7 +22,7 @@ from nomadpy.models.jobs import workers as protocol
 from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.runtime.network.content_disposition import parameter_of
-from nomadpy.sdk._work import Work, outputs_of, remove_files
+from nomadpy.sdk._work import Work, outputs_of, remove_abandoned_files, remove_files
 
 _CHUNK_BYTES = 1 << 18
 
@@ -33,6 +33,7 @@ def serve_forever(function: Callable[[Work], object]) -> None:
         raise ValidationError(
             "serve() works only in the task of a job with a workers block. To try the function, call it with a Work."
         )
+    remove_abandoned_files()
     asyncio.run(_listen(Handler(function, os.environ[protocol.TOKEN_VARIABLE])))
 
 
@@ -49,6 +50,7 @@ async def _listen(handler: Handler) -> None:
 
 def _exit() -> None:
     """Exit without waiting for the thread of a run that must stop."""
+    remove_abandoned_files()
     sys.stdout.flush()
     os._exit(0)
 
@@ -137,7 +139,7 @@ async def _send_files(
         writer = aiohttp.MultipartWriter("mixed")
         writer.append(stdout)
         for name, path in outputs.items():
-            disposition = f"attachment; filename*=UTF-8''{quote(name, safe='', errors='replace')}"
+            disposition = f"attachment; filename*=UTF-8''{quote(name, safe='')}"
             part = writer.append(stack.enter_context(path.open("rb")))
             part.headers["Content-Disposition"] = disposition
         remove_files(work)

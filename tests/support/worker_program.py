@@ -41,6 +41,13 @@ def handle(work):
         os._exit(3)
     if action == "link":
         (work.output_dir / "dangling").symlink_to("nowhere")
+    if action == "misname":
+        (work.output_dir / os.fsdecode(b"caf\xe9")).touch()
+    if action == "tidy":
+        work.input_dir.rmdir()
+    if action == "abandon":
+        Path(value).write_text(str(work.input_dir))
+        os._exit(3)
     if action == "raise":
         raise RuntimeError("the model is on fire")
     if action == "reject":
