@@ -35,7 +35,10 @@ class Exchange(Protocol):
         ...
 
     async def store(self, outcome: Outcome) -> Outcome:
-        """Return the outcome once its files have their second copy, or the failure to store them."""
+        """Return the outcome once its files have their second copy, or the failure to store them.
+
+        It can be repeated, and works after `close`.
+        """
         ...
 
     async def close(self) -> None:

@@ -6,7 +6,7 @@ from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 from nomadpy.agent.workers import address
 from nomadpy.agent.workers.exchange import OpenExchange
 from nomadpy.agent.workers.link import ServerLink
-from nomadpy.agent.workers.worker import MAX_DRAIN_S, Worker
+from nomadpy.agent.workers.worker import Worker
 from nomadpy.models.jobs import workers as protocol
 from nomadpy.models.jobs.run import Workers
 
@@ -15,7 +15,7 @@ class WorkerHook(TaskHook):
     """Does nothing for other tasks."""
 
     name = "worker"
-    limit_s = MAX_DRAIN_S + 10
+    limit_s = protocol.MAX_DRAIN_S + 10
 
     def __init__(self, link: ServerLink, open_exchange: OpenExchange) -> None:
         self._link = link
@@ -56,8 +56,9 @@ class WorkerHook(TaskHook):
         if _settings(subject) is None:
             return
         self._restored.discard(subject.alloc.id)
-        if worker := self._workers.pop(subject.alloc.id, None):
-            worker.has_exited()
+        if worker := self._workers.get(subject.alloc.id):
+            await worker.has_exited()
+            del self._workers[subject.alloc.id]
 
     def _prepared(self, subject: HookedTask) -> Prepared:
         settings = _settings(subject)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from collections.abc import Callable
 
@@ -16,7 +17,7 @@ from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.workers.address import Address, addresses_of
 from nomadpy.agent.workers.exchange import BrokenError, UnsentError, settings_of
 from nomadpy.agent.workers.request import request_for
-from nomadpy.agent.workers.response import read_outcome
+from nomadpy.agent.workers.response import ends_at_close, read_outcome
 from nomadpy.models.calls.runs import Assignment
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run_files import RunFile
@@ -27,6 +28,8 @@ from nomadpy.runtime.errors import NomadError
 PROBE_TIMEOUT_S = 5.0
 KEEPALIVE_S = 1.0
 """Shorter than that of common servers, because a connection that one closes as a run is sent looks like a crash."""
+SURVIVAL_TIMEOUT_S = 2.0
+_RECONNECT_S = 0.05
 
 
 class HttpExchange:
@@ -69,16 +72,32 @@ class HttpExchange:
         for address in addresses:
             self._address = address
             try:
-                async with (
-                    asyncio.timeout(PROBE_TIMEOUT_S),
-                    self._session.get(
-                        self._url({}), headers={TOKEN_HEADER: self._token}, allow_redirects=False
-                    ) as response,
-                ):
-                    return "it responds with status 503" if response.status == 503 else ""
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
+                    return "it responds with status 503" if await self._status() == 503 else ""
             except (aiohttp.ClientError, OSError):
                 continue
         return problem
+
+    async def _status(self) -> int:
+        async with self._session.get(
+            self._url({}), headers={TOKEN_HEADER: self._token}, allow_redirects=False
+        ) as response:
+            return response.status
+
+    async def _is_alive(self) -> bool:
+        """Whether the task still serves requests. One that accepts a connection without responding is busy."""
+        was_refused = False
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SURVIVAL_TIMEOUT_S):
+                while True:
+                    try:
+                        await self._status()
+                    except (aiohttp.ClientError, OSError):
+                        was_refused = True
+                        await asyncio.sleep(_RECONNECT_S)
+                    else:
+                        return True
+        return not was_refused
 
     async def fetch_inputs(self, assignment: Assignment) -> str:
         """See Exchange."""
@@ -101,7 +120,7 @@ class HttpExchange:
             async with self._session.post(
                 self._url(request.query), data=request.body, headers=headers, allow_redirects=False
             ) as response:
-                return await read_outcome(
+                outcome = await read_outcome(
                     assignment, self._task.task.name, response, lambda: images.staging(namespace)
                 )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
@@ -110,6 +129,10 @@ class HttpExchange:
             raise BrokenError("the worker sent something other than HTTP") from error
         except (aiohttp.ClientError, OSError) as error:
             raise BrokenError("the worker exited or closed the connection") from error
+        # A crash closes the connection too, and would pass for the end of such a response.
+        if outcome.ending == "succeeded" and ends_at_close(response) and not await self._is_alive():
+            raise BrokenError("the worker exited")
+        return outcome
 
     async def store(self, outcome: Outcome) -> Outcome:
         """See Exchange."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
+from http import HTTPStatus
 
 import aiohttp
 from aiohttp.http import HttpProcessingError
@@ -23,6 +24,7 @@ from nomadpy.runtime.network.content_disposition import parameter_of
 
 MAX_ERROR_BYTES = 1 << 20
 _TEMPORARY_STATUSES = (408, 429)
+_UNENCODED = ("identity", "binary", "7bit", "8bit")
 
 OpenStaging = Callable[[], AbstractAsyncContextManager[Staging]]
 
@@ -65,6 +67,24 @@ async def read_outcome(
     return outcome("succeeded", "", result.printed, outputs)
 
 
+def ends_at_close(response: aiohttp.ClientResponse) -> bool:
+    """Whether only the end of the connection marks the end of the body."""
+    headers = response.headers
+    is_chunked = "chunked" in headers.get("Transfer-Encoding", "").lower()
+    has_length = "Content-Length" in headers or response.status == HTTPStatus.NO_CONTENT
+    return not (is_chunked or has_length or _is_multipart(headers))
+
+
+def _is_multipart(headers: Mapping[str, str]) -> bool:
+    return headers.get("Content-Type", "").lower().startswith("multipart/")
+
+
+def _check_unencoded(headers: Mapping[str, str]) -> None:
+    for name in ("Content-Encoding", "Content-Transfer-Encoding"):
+        if headers.get(name, "identity").lower() not in _UNENCODED:
+            raise InvalidRequestError(f"it has a {name}; send the data as it is")
+
+
 async def _error_tail(response: aiohttp.ClientResponse) -> str:
     tail = b""
     total_bytes = 0
@@ -90,9 +110,8 @@ class _Result:
     async def read(self, response: aiohttp.ClientResponse) -> None:
         """Raises InvalidRequestError for a response that breaks a limit, and NomadError if the disk fails."""
         headers = response.headers
-        if headers.get("Content-Encoding", "identity").lower() != "identity":
-            raise InvalidRequestError("it has a Content-Encoding; send the body uncompressed")
-        if headers.get("Content-Type", "").lower().startswith("multipart/"):
+        _check_unencoded(headers)
+        if _is_multipart(headers):
             await self._read_parts(response)
         else:
             await self._add(_file_name(headers), response.content.iter_any())
@@ -105,6 +124,7 @@ class _Result:
             while (part := await reader.next()) is not None:
                 if not isinstance(part, aiohttp.BodyPartReader):
                     raise InvalidRequestError("it has nested multipart data")
+                _check_unencoded(part.headers)
                 await self._add(_file_name(part.headers), _chunks(part))
         # aiohttp reports some malformed parts with assertions.
         except (ValueError, AssertionError, RuntimeError, HttpProcessingError) as error:

@@ -14,16 +14,14 @@ from nomadpy.agent.workers.link import ServerLink
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.task_failure import SILENT_WORKER
 from nomadpy.models.calls.runs import Assignment
-from nomadpy.models.jobs.workers import Availability, Ending, Outcome, WorkerUpdate
+from nomadpy.models.jobs.workers import MAX_DRAIN_S, Availability, Ending, Outcome, WorkerUpdate
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier, wait_at_most
 from nomadpy.runtime.units import SECOND
 
 GRACE_S = 2.0
-MAX_DRAIN_S = 3600.0
-"""How long an update or a drain waits for runs. It is the default deadline of a drain."""
 RESTART_DRAIN_S = 30.0
-"""The same for a restart, which may be meant to cure a task that hangs."""
+"""How long a restart waits for runs. It may be meant to cure a task that hangs."""
 IDLE_PROBE_S = 15.0
 """How often a worker without runs is probed. A busy one may be unable to respond."""
 _FROZEN_NS = 30 * SECOND
@@ -32,11 +30,16 @@ _REJOIN_S = 1.0
 
 
 class _Execution:
-    """A run in progress. ending: set once it must stop. has_company: other runs were at the worker when it crashed."""
+    """A run in progress.
+
+    ending: set once it must stop. has_company: other runs were at the worker when it crashed. response: set once the work
+    is done, while its files are being stored.
+    """
 
     def __init__(self, assignment: Assignment) -> None:
         self.assignment = assignment
         self.ending: Ending | None = None
+        self.response: Outcome | None = None
         self.is_at_worker = False
         self.has_company = False
         self.task: asyncio.Task[None] | None = None
@@ -112,13 +115,21 @@ class Worker:
                 await wait_at_most(self._finished.upcoming, deadline_s - loop.time())
         self._is_exiting = True
 
-    def has_exited(self) -> None:
-        """Report the runs that the task took with it."""
+    async def has_exited(self) -> None:
+        """Report the runs that the task took with it, and the results of those that it had finished."""
         self._is_leaving = True
         self._report_availability()
         self._note_company()
         for execution in list(self._executions.values()):
-            self._finish(execution, self._without_response(execution, "the worker exited"))
+            if execution.response is None:
+                self._finish(execution, self._without_response(execution, "the worker exited"))
+        # The task's next session would put these runs back in the queue.
+        for execution in list(self._executions.values()):
+            assert execution.response is not None
+            outcome = await self._exchange.store(execution.response)
+            if self._is_exiting and outcome.ending == "failed" and outcome != execution.response:
+                outcome = execution.outcome("interrupted", "its worker was stopped")
+            self._finish(execution, outcome)
         if self._session:
             self._link.send(self._update(availability="gone"))
 
@@ -184,6 +195,7 @@ class Worker:
             if execution.ending == "timed_out":
                 self._finish(execution, execution.outcome("timed_out"))
             else:
+                execution.response = outcome
                 self._finish(execution, await self._exchange.store(outcome))
 
     def _without_response(self, execution: _Execution, cause: str) -> Outcome:

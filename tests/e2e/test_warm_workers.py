@@ -30,6 +30,18 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(json.dumps([self.path, self.headers["Content-Type"], body.decode()]).encode())
 http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
+FLAWED_SERVER = """
+import http.server, json, os, time
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        meta = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.wfile.write(b"HTTP/1.0 200 OK\\r\\n" + meta["value"].encode())
+        if meta["do"] == "exit-later":
+            time.sleep(1)
+        if meta["do"].startswith("exit"):
+            os._exit(3)
+http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -134,6 +146,48 @@ def test_any_http_server_is_a_worker(service, tmp_path):
         assert json.loads(path.read_text()) == expected
 
 
+def test_a_cut_or_encoded_response_is_no_success(service, tmp_path):
+    (tmp_path / "server.py").write_text(FLAWED_SERVER)
+    service.deploy(command=f"{sys.executable} {tmp_path}/server.py")
+    part = "--x\r\nContent-Transfer-Encoding: base64\r\n\r\nYWJj\r\n--x--\r\n"
+    for action, response, cause in (
+        ("exit", "\r\nthe first half", "exited"),
+        ("stay", f"Content-Type: multipart/mixed; boundary=x\r\n\r\n{part}", "Transfer-Encoding"),
+    ):
+        run = service.call(action, response, retries=0)
+        assert (run.state, run.instances[0].attempts) == ("failed", 1)
+        assert cause in run.reason
+
+
+def test_a_result_outlasts_its_worker_while_it_waits_for_a_second_copy(service, tmp_path):
+    host, peer = service.cluster.clients
+    (tmp_path / "server.py").write_text(FLAWED_SERVER)
+    command = f"{sys.executable} {tmp_path}/server.py"
+    service.deploy(command=command, Constraints=[on_node(host.name)])
+    service.call("stay", "\r\n")
+    [worker] = service.workers()
+    response = "Content-Disposition: attachment; filename=a\r\nContent-Length: 5\r\n\r\nwhole"
+    agent = psutil.Process(peer.process.pid)
+    agent.suspend()
+    try:
+        run = service.start("exit-later", response, retries=0)
+        wait(
+            lambda: f"task exited: alloc_id={worker['ID']}" in host.log_text(), "the worker to exit"
+        )
+    finally:
+        agent.resume()
+    run = service.result(run)
+    assert (run.state, run.instances[0].attempts) == ("succeeded", 1)
+
+
+def test_a_crashed_worker_leaves_no_files_of_its_runs(service, tmp_path):
+    service.deploy()
+    record = tmp_path / "directory"
+    assert service.call("abandon", str(record), inputs={"a": b"a"}, retries=0).state == "failed"
+    assert service.call().state == "succeeded"
+    assert not Path(record.read_text()).exists()
+
+
 def test_dispatching_works_from_the_sdk_and_the_cli(service):
     service.deploy()
     client = service.cluster.sdk
@@ -153,6 +207,8 @@ def test_failures_follow_the_retry_policy(service):
     for action, value, state, executions, cause in (
         ("reject", "", "failed", 1, "no such color"),
         ("link", "", "failed", 1, "'dangling' is neither a file"),
+        ("misname", "", "failed", 1, "has an invalid name"),
+        ("tidy", "", "succeeded", 1, ""),
         ("raise", "", "failed", 2, "the model is on fire"),
         ("crash", "1", "succeeded", 2, ""),
         ("crash", "9", "failed", 2, "exited"),

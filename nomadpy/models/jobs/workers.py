@@ -15,6 +15,8 @@ PORT_LABEL = "worker"
 DEFAULT_PORT = 8000
 MAX_WORKERS = 1000
 MAX_CONCURRENCY = 100
+MAX_DRAIN_S = 3600
+"""How long an update or a drain waits for runs. It is the default deadline of a drain."""
 INLINE_BYTES = 16 << 10
 """How much of a response is part of the result itself."""
 
