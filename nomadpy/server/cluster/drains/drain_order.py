@@ -23,9 +23,11 @@ from nomadpy.models.gotime import to_ns
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.request_grace import before_signal_ns
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.jobs.workers import MAX_DRAIN_S, runs_workers
 from nomadpy.models.nodes.drain_progress import DrainingAllocation
 from nomadpy.models.nodes.node import Node, is_rebooting
 from nomadpy.models.statuses import CLIENT_TERMINAL
+from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.health.service_roles import TAGS as HEALTH_TAGS
@@ -195,7 +197,6 @@ def shown(one: Remaining, node: Node) -> DrainingAllocation:
     """Return the remaining allocations in API form."""
     alloc, strategy = one.alloc, node.drain_strategy
     is_leaving = one.leaves or one.reason in ("stopping", "replacing")
-    group = find_group(alloc.job, alloc.task_group)
     return DrainingAllocation(
         id=alloc.id,
         namespace=alloc.namespace,
@@ -205,9 +206,18 @@ def shown(one: Remaining, node: Node) -> DrainingAllocation:
         client_status=alloc.client_status,
         reason=one.reason,
         description=one.text,
-        stops_within=stops_within_ns(group) if group is not None else 0,
+        stops_within=_stop_time_ns(alloc),
         told_by=ZERO_TIME if is_leaving or strategy is None else strategy.force_deadline,
     )
+
+
+def _stop_time_ns(alloc: Allocation) -> int:
+    """Return how long an allocation can take to stop, or 0 if that is unknown. A worker first finishes its runs."""
+    group = find_group(alloc.job, alloc.task_group)
+    if group is None:
+        return 0
+    runs_ns = MAX_DRAIN_S * SECOND if runs_workers(alloc.job) else 0
+    return runs_ns + stops_within_ns(group)
 
 
 def stops_within_ns(group: TaskGroup) -> int:
@@ -241,11 +251,10 @@ def _moving(node: Node, alloc: Allocation) -> Remaining | None:
         if node.status == "disconnected" or alloc.client_status == "unknown":
             text = "marked to stop, but its node is not responding"
             return Remaining(alloc=alloc, reason="unreachable", text=text)
-        group = find_group(alloc.job, alloc.task_group)
-        limit = f" (up to {format_duration(stops_within_ns(group))})" if group else ""
-        return Remaining(
-            alloc=alloc, reason="stopping", text=f"waiting for its tasks to stop{limit}"
-        )
+        awaited = "its runs to finish" if runs_workers(alloc.job) else "its tasks to stop"
+        limit_ns = _stop_time_ns(alloc)
+        limit = f" (up to {format_duration(limit_ns)})" if limit_ns else ""
+        return Remaining(alloc=alloc, reason="stopping", text=f"waiting for {awaited}{limit}")
     if is_moving(alloc):
         text = "marked for migration; waiting for the scheduler to replace it"
         return Remaining(alloc=alloc, reason="replacing", text=text)

@@ -21,6 +21,7 @@ from nomadpy.models.calls import NodeDrainWrite
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.job import Availability, EphemeralDisk, Job, MigrateStrategy, TaskGroup
 from nomadpy.models.jobs.lifecycle import TaskLifecycle
+from nomadpy.models.jobs.run import RunPolicy, Workers
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.drain_progress import DrainProgress
@@ -254,6 +255,15 @@ def test_each_allocation_that_remains_has_its_reason() -> None:
     waits = remaining(state.snapshot(), draining(), now_ns=NOW)[2]
     assert waits.text.startswith("waiting for its group: 1 of 3 are healthy")
     assert reasons(state, Node(id="n")) == {}
+
+
+def test_a_stopping_worker_is_reported_to_wait_for_its_runs() -> None:
+    state = State()
+    policy = RunPolicy(workers=Workers())
+    job = msgspec.structs.replace(state.job("a/workers"), parent_id="a", run_policy=policy)
+    state.alloc(job, "n", desired_status="stop")
+    [worker] = remaining(state.snapshot(), draining(), now_ns=NOW)
+    assert worker.text == "waiting for its runs to finish (up to 1h0m0s)"
 
 
 def test_drain_respects_group_availability() -> None:
