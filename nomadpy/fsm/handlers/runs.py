@@ -24,8 +24,9 @@ def apply_run_start(tx: Transaction, c: commands.RunStart) -> object:
     run_limits.check_queue(tx, c.job, c.size)
     _check_inputs(tx, c.job.namespace, c.job.run_inputs or ())
     job = jobs.register(tx, c.job, evaluation=c.evaluation, enforce_index=0)
+    # Only the runs API sets a fingerprint.
     row = replace(
-        runs.opened(tx, job, c.request, previous),
+        runs.opened(tx, job, c.request, previous, interpolates=not c.fingerprint),
         idempotency_key=c.idempotency_key,
         fingerprint=c.fingerprint,
         size=c.size,

@@ -208,7 +208,7 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     request: what a retry repeats. queue_key: the value of the job's `concurrency_key`. expiry_ns: a reading of the
     retention clock. size: the bytes that count toward the namespace's limit. missed_start: it is being stopped for its
-    start deadline.
+    start deadline. interpolates: its request came from Nomad's dispatch route, which resolves `${...}` in parameters.
     """
 
     run: Run
@@ -222,6 +222,7 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     size: int = 0
     missed_start: bool = False
     warm: WarmRun | None = None
+    interpolates: bool = False
 
     @property
     def start_deadline_ns(self) -> int:

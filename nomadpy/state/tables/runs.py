@@ -73,7 +73,8 @@ def _next_row(tx: Transaction, before: Job | None, job: Job | None) -> StoredRun
     elif _begins(tx, before, job):
         previous = tx.run_of(job)
         request = previous.request if previous else _dispatch_request(job)
-        row = _in_progress(tx, opened(tx, job, request, previous), job)
+        row = opened(tx, job, request, previous, interpolates=request is not None)
+        row = _in_progress(tx, row, job)
     else:
         return None
     if _has_ended(tx, job):
@@ -112,9 +113,17 @@ def _dispatch_request(job: Job) -> RunRequest | None:
 
 
 def opened(
-    tx: Transaction, job: Job, request: RunRequest | None, previous: StoredRun | None
+    tx: Transaction,
+    job: Job,
+    request: RunRequest | None,
+    previous: StoredRun | None,
+    *,
+    interpolates: bool,
 ) -> StoredRun:
-    """Return a new run of a stored job. It keeps the `previous` attempt's results for the indexes that the job skips."""
+    """Return a new run of a stored job. It keeps the `previous` attempt's results for the indexes that the job skips.
+
+    interpolates: see StoredRun. A later attempt inherits it instead.
+    """
     seed = f"{job.namespace}/{job.id}/{tx.index}/{tx.now_ns}".encode()
     run = Run(
         id=str(uuid.UUID(bytes=hashlib.sha256(seed).digest()[:16], version=4)),
@@ -138,12 +147,14 @@ def opened(
         )
         attempt = previous.run.attempt + 1
         run = replace(run, attempt=attempt, retry_of=previous.run.id, instances=kept)
+        interpolates = previous.interpolates
     return StoredRun(
         run=run,
         job_create_index=job.create_index,
         job_version=job.version,
         request=request,
         queue_key=child_queue.limit_of(job, None)[1],
+        interpolates=interpolates and tx.log_format() >= QUEUE_FORMAT,
     )
 
 

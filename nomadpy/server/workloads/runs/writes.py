@@ -123,7 +123,7 @@ class RunWrites:
         parent = self._parent(*job)
         request = None if parent.periodic else row.request
         command = replace(
-            await self._start(context, parent, request, run.inputs, previous=run),
+            await self._start(context, parent, request, run.inputs, previous=row),
             request=row.request,
             retry_of=run.id,
             idempotency_key=key,
@@ -186,7 +186,7 @@ class RunWrites:
         request: RunRequest | None,
         inputs: Sequence[RunFile],
         *,
-        previous: Run | None = None,
+        previous: StoredRun | None = None,
     ) -> commands.RunStart | commands.WarmRunStart:
         """Admit a run. request: None to repeat a periodic launch. previous: the run that it retries."""
         core = self._core
@@ -194,15 +194,18 @@ class RunWrites:
             check_launch(core, parent)
             if request is not None and (command := start_without_child(core, parent, request)):
                 return _with_warm_inputs(command, inputs)
-            child = await self._child(context, parent, request)
+            interpolates = previous is not None and previous.interpolates
+            child = await self._child(context, parent, request, interpolates=interpolates)
         except ValidationError as error:
             # Nomad's routes report these with status 500.
             raise InvalidRequestError(error.message) from error
         if previous is not None:
-            child = replace(child, done_indexes=_done_indexes(previous, child))
+            child = replace(child, done_indexes=_done_indexes(previous.run, child))
         return start_command(core, _with_inputs(child, inputs))
 
-    async def _child(self, context: CallContext, parent: Job, request: RunRequest | None) -> Job:
+    async def _child(
+        self, context: CallContext, parent: Job, request: RunRequest | None, *, interpolates: bool
+    ) -> Job:
         core = self._core
         check_caller(context.principal, parent)
         if request is None:
@@ -210,7 +213,9 @@ class RunWrites:
             check_has_work(child)
             return child
         _check_accepts_runs(parent)
-        return await admit_run(self._services, context.principal, parent, request)
+        return await admit_run(
+            self._services, context.principal, parent, request, interpolates=interpolates
+        )
 
     def _answer(self, context: CallContext, run_id: str) -> Answer:
         snapshot = self._core.snapshot()
