@@ -10,6 +10,7 @@ from nomadpy.api_client.views import views
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.request_grace import before_signal_ns
+from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
@@ -23,10 +24,15 @@ _QUIET_NS = 5 * SECOND
 
 
 def stop_order(jobs: Sequence[Job]) -> list[list[Job]]:
-    """Return the jobs in batches, each of which no later job depends on. A cycle stops together."""
-    batches, remaining = [], list(jobs)
+    """Return the jobs in batches, each of which no later job depends on. A cycle stops together.
+
+    A job's workers follow it in the same batch, because they cannot be stopped before it.
+    """
+    batches = []
+    remaining = sorted(jobs, key=runs_workers)
     while remaining:
         needed = {(job.namespace, other) for job in remaining for other in dependencies(job)}
+        needed |= {(namespace, job_id + JOB_SUFFIX) for namespace, job_id in needed}
         batch = [job for job in remaining if (job.namespace, job.id) not in needed] or remaining
         batches.append(batch)
         remaining = [job for job in remaining if job not in batch]

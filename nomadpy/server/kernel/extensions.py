@@ -97,6 +97,8 @@ class Extensions(msgspec.Struct, frozen=True):
     job_policies: list[JobPolicy] = []
     health_checks: list[HealthCheck] = []
     """Each returns why a job whose tasks are healthy does not work, or ""."""
+    stop_checks: list[Callable[[Snapshot, Job], str]] = []
+    """Each returns why a caller cannot stop or purge a job, or ""."""
     host_names: list[Callable[[Job], Iterable[str]]] = []
     """Each returns the host names of a job that count against its quota."""
     contention: list[Callable[[], Contention | None]] = []

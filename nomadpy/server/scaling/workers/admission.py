@@ -14,6 +14,7 @@ from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables import run_limits
 
 _RUN_BYTES = 4000
@@ -51,6 +52,14 @@ def start_command(core: Core, parent: Job, request: RunRequest) -> WarmRunStart 
         request=request,
         size=size,
     )
+
+
+def stop_problem(snapshot: Snapshot, job: Job) -> str:
+    """Return why a job cannot be stopped if it runs workers that the servers would start again, or ""."""
+    parent = snapshot.job(job.namespace, job.parent_id) if runs_workers(job) else None
+    if parent is None or parent.stop or workers_of(parent) is None:
+        return ""
+    return f'the servers keep these workers running for job "{parent.id}"; stop that job instead'
 
 
 class WorkerJobName(AdmissionRule):

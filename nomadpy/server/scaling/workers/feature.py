@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from nomadpy.server.core_server import CoreServer
-from nomadpy.server.scaling.workers.admission import WorkerJobName, start_command
+from nomadpy.server.scaling.workers.admission import WorkerJobName, start_command, stop_problem
 from nomadpy.server.scaling.workers.endpoints import WorkerEndpoints
 from nomadpy.server.scaling.workers.keeper import WorkerKeeper
 
@@ -15,4 +15,5 @@ def register(server: CoreServer) -> None:
     server.add_endpoints(WorkerEndpoints)
     server.duties.add(WorkerKeeper(server.core))
     server.extensions.admission_rules.append(WorkerJobName())
+    server.extensions.stop_checks.append(stop_problem)
     server.extensions.run_starters.append(partial(start_command, server.core))

@@ -235,6 +235,9 @@ class JobWrites:
         job = core.snapshot().job(namespace, request.job_id)
         if job is None:
             return written(JobDeregisterResponse())
+        for check in core.extensions.stop_checks:
+            if problem := check(core.snapshot(), job):
+                raise InvalidRequestError(problem)
         evaluation: Evaluation | None = None
         # A parent has its own allocations if an earlier version was not a parent.
         live = core.snapshot().rows(ALLOCS).count("live_job", (namespace, job.id))

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from nomadpy.models.allocations.allocation import alloc_index
-from nomadpy.models.calls import JobDispatch
+from nomadpy.models.calls import JobDeregister, JobDispatch
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import ConflictError, DefiniteError
 from tests.support.server.run_world import batch, finish, live, placed, retry, submit, work
@@ -224,3 +224,34 @@ async def test_a_flood_of_dispatches_shares_the_queue_limit_and_can_be_repeated(
         assert again[0].id == again[1].id
         with pytest.raises(DefiniteError, match="limit of 3 queued runs"):
             await dispatch(world, idempotency_token=rejected[1])
+
+
+@pytest.mark.parametrize("policy", [None, BOUNDS])
+@pytest.mark.parametrize("route", ["dispatch", "runs"])
+async def test_every_attempt_treats_references_in_parameters_like_the_first(route, policy):
+    async with running() as world:
+        node = await world.node()
+        await world.register(work(RunPolicy=policy))
+        meta = {"n": "${node.unique.name} ${secret.db.password}"}
+        if route == "runs":
+            run = await submit(world, meta=meta)
+        else:
+            child = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="work", meta=meta)))
+            run = await world.get(runs.GET, child["DispatchedJobID"])
+        first = world.state.job("default", run["RunJobID"]).meta
+        for _ in range(2):
+            run = await retry(world, await finish(node, run, 1))
+            assert world.state.job("default", run["RunJobID"]).meta == first
+
+
+async def test_workers_can_be_stopped_only_with_their_job():
+    async with running() as world:
+        await world.register(work(RunPolicy={"Workers": {"Min": 1}}))
+        await world.until(lambda: world.state.job("default", "work/workers"))
+        for purge in (False, True):
+            with pytest.raises(DefiniteError, match='job "work"; stop that job instead'):
+                await world.call(jobs.DEREGISTER, JobDeregister(job_id="work/workers", purge=purge))
+        for job_id in ("work", "work/workers"):
+            await world.call(jobs.DEREGISTER, JobDeregister(job_id=job_id))
+        await asyncio.sleep(5)
+        assert world.state.job("default", "work/workers").stop
