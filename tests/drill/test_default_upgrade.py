@@ -16,6 +16,7 @@ from jepsen_style.lab.lan import GATEWAY
 from nomadpy import __version__
 from nomadpy.demo.client import ApiError
 from tests.drill.test_default_hosts import VISITS, add_database, errors, lock_holder
+from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill.default_site import default_site
 from tests.support.drill.drill_load import Stream
 from tests.support.drill.drill_releases import PREVIOUS, PREVIOUS_VERSION
@@ -45,7 +46,7 @@ def previous_cli(site, version=PREVIOUS_VERSION):
     """Make `nomadpy` on the laptop the release in its directory `previous`, which must be `version`."""
     host = site.laptop.host
     current = host.run(f"cat {CLI}")
-    host.write(CLI, current.replace("\n", f"\nPYTHONPATH={host.home}/previous ", 1))
+    host.write(CLI, current.replace(f"PYTHONPATH={ROOT}", f"PYTHONPATH={host.home}/previous"))
     try:
         assert version in site.nomadpy("version")
         yield
