@@ -17,6 +17,8 @@ MAX_TEXT = 200
 """Characters, for each part of a release's origin."""
 SCALING_FORMAT = 15
 """The log format that has `StackRelease.is_scaling`."""
+OVERLAP_FORMAT = 15
+"""The log format that has `StoredRelease.overlapped`."""
 WATCH_S = 180
 """How long the requests and crashes of a deployed release can still fail it."""
 
@@ -178,11 +180,25 @@ class Fallback(Wire, frozen=True, kw_only=True):
     plain_volumes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
+class OverlappedRelease(Wire, frozen=True, kw_only=True):
+    """A deployed release whose watch a later one has taken over. jobs: those that it changed.
+
+    fallback: where the later release returns to if this one is to blame.
+    """
+
+    id: str
+    number: int
+    watch_until: int
+    jobs: tuple[str, ...]
+    fallback: Fallback
+
+
 class StoredRelease(Wire, frozen=True, kw_only=True):
     """A release, with what only the leader needs.
 
     was_deployed: an earlier attempt with this number succeeded. restarts: by allocation, when verification began.
     trials: by job. slowness: a sentence about a path that has become much slower, or "".
+    overlapped: oldest first. It is unset if there are none.
     """
 
     release: StackRelease
@@ -194,6 +210,12 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
     restarts: dict[str, int] = _empty()
     trials: dict[str, Trial] = _empty()
     slowness: str = ""
+    overlapped: tuple[OverlappedRelease, ...] | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def shares_failure_with(self) -> list[OverlappedRelease]:
+        """The overlapped releases that have failed along with this one, which returns to an earlier release."""
+        return [entry for entry in self.overlapped or () if entry.number > self.fallback.number]
 
     @property
     def blames_own_changes(self) -> bool:

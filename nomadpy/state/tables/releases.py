@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nomadpy.models.stacks.history import MAX_RELEASES, SUBMITTED, SUPERSEDED
+from nomadpy.models.stacks.history import DEPLOYED, FAILED, MAX_RELEASES, SUBMITTED, SUPERSEDED
 from nomadpy.models.stacks.release import ReleaseFailure, StackRelease, StoredRelease
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
@@ -48,6 +48,10 @@ def put(tx: Transaction, row: StoredRelease) -> None:
         else:
             _end_predecessor(tx, release)
         row = row.updated(create_index=tx.index, submit_time=tx.now_ns)
+    for overlapped in row.shares_failure_with:
+        earlier = tx.rows(RELEASES).get(overlapped.id)
+        if earlier and earlier.release.status == DEPLOYED:
+            _store(tx, earlier.updated(status=FAILED, failure=release.failure))
     _store(tx, row)
 
 

@@ -221,6 +221,8 @@ class Site:
             return 503 if self._uptime_s(alloc) < WARM_UP_S else 200
         if kind in ("one-path", "one-path-4xx"):
             return 200 if method != "POST" else 500 if kind == "one-path" else 403
+        if kind == "fails-later":
+            return 500 if self._uptime_s(alloc) > 60 else 200
         if kind == "one-page":
             return 404 if path == "/list" else 200
         if kind.startswith("needs-new-api"):

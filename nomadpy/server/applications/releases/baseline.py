@@ -23,7 +23,12 @@ from nomadpy.models.stacks.release import (
 from nomadpy.models.stacks.trial import TRIALS_FORMAT, Trial
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.crashes import is_steady
-from nomadpy.server.applications.releases.judging import serves, traffic_baseline, works
+from nomadpy.server.applications.releases.judging import (
+    serves,
+    traffic_baseline,
+    with_earlier_errors,
+    works,
+)
 from nomadpy.server.applications.releases.node_queries import NodeQueries
 from nomadpy.server.applications.releases.pages import busy_pages
 from nomadpy.server.applications.releases.progress import is_serving
@@ -69,6 +74,8 @@ async def with_baseline(
     row = await _measure(services, row, jobs, previous)
     if inherited:
         row = _inherit(row, inherited)
+    elif previous:
+        row = _with_overlapped_jobs(row, previous)
     if release.rollback_to:
         # An earlier version lacks the pages that were added since.
         row = replace(row, baseline=replace(row.baseline, served_urls=()))
@@ -135,6 +142,15 @@ def _inherit(row: StoredRelease, earlier: StoredRelease) -> StoredRelease:
     return replace(row.updated(checked_urls=urls), baseline=baseline)
 
 
+def _with_overlapped_jobs(row: StoredRelease, previous: StoredRelease) -> StoredRelease:
+    """Keep counting the crashes of the jobs that an overlapped release has changed."""
+    watched = {job_id for entry in row.overlapped or () for job_id in entry.jobs}
+    watched -= {*row.baseline.steady_jobs, *row.fallback.digests}
+    added = [job_id for job_id in previous.baseline.steady_jobs if job_id in watched]
+    steady_jobs = (*row.baseline.steady_jobs, *added)
+    return replace(row, baseline=replace(row.baseline, steady_jobs=steady_jobs))
+
+
 def _for_older_servers(row: StoredRelease) -> StoredRelease:
     """Drop the fields that a server of an earlier log format would lose."""
     traffic = {name: replace(entry, medians_ms={}) for name, entry in row.baseline.traffic.items()}
@@ -198,15 +214,19 @@ async def _traffic_before(
         for start_s, reply in zip(starts_s, replies, strict=True)
     }
     recent = since[max(earliest_s, seconds_s)]
+    running = since[max(earliest_s, minutes_s)]
     baselines = {
         name: traffic_baseline(figures, recent.get(name, figures))
-        for name, figures in since[max(earliest_s, minutes_s)].items()
+        for name, figures in running.items()
     }
     if previous and earliest_s > minutes_s:
-        baselines = {
-            name: _with_earlier_paths(baseline, previous.baseline.traffic.get(name))
-            for name, baseline in baselines.items()
-        }
+        for name in sorted(names & previous.baseline.traffic.keys()):
+            baseline = baselines.get(name, TrafficBaseline())
+            earlier = previous.baseline.traffic[name]
+            baseline = with_earlier_errors(
+                baseline, earlier, running.get(name), is_same_code=bool(previous.release.failure)
+            )
+            baselines[name] = _with_earlier_paths(baseline, earlier)
     busy_services = {
         name
         for name, figures in since[seconds_s].items()
@@ -215,12 +235,8 @@ async def _traffic_before(
     return _Traffic(baselines, busy_pages(since[minutes_s].values()), busy_services)
 
 
-def _with_earlier_paths(
-    baseline: TrafficBaseline, earlier: TrafficBaseline | None
-) -> TrafficBaseline:
+def _with_earlier_paths(baseline: TrafficBaseline, earlier: TrafficBaseline) -> TrafficBaseline:
     """Add the paths that worked before the previous release, because the time since may be too short to show them."""
-    if earlier is None:
-        return baseline
     known = earlier.medians_ms | baseline.medians_ms
     medians_ms = {path: ms for path, ms in known.items() if path not in baseline.failing_paths}
     newest = dict(list(medians_ms.items())[-_MAX_PATHS:])

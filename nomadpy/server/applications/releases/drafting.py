@@ -25,6 +25,7 @@ from nomadpy.models.stacks.history import (
 )
 from nomadpy.models.stacks.release import (
     Fallback,
+    OverlappedRelease,
     ServiceRollout,
     StackRelease,
     StagedJob,
@@ -100,7 +101,49 @@ def numbered(
             return replace(row, fallback=previous.fallback)
     if was_deployed or release.rollback_to:
         return row
-    return replace(row, fallback=_fallback(release, history, jobs, state))
+    good = [entry for entry in history.releases if entry.status == DEPLOYED]
+    return replace(row, fallback=_fallback(release, good[-1], jobs, state) if good else Fallback())
+
+
+def with_overlapped(
+    row: StoredRelease, history: ReleaseList, previous: StoredRelease | None, state: Snapshot
+) -> StoredRelease:
+    """Add the earlier releases that are still being watched, because a release ends its predecessor's own watch."""
+    release = row.release
+    if previous is None or release.rollback_to:
+        return row
+    earlier = previous.release
+    if earlier.history_time == release.history_time and row.was_deployed:
+        return replace(row, overlapped=previous.overlapped) if earlier.phase == "watch" else row
+    candidates = list(previous.overlapped or ())
+    if earlier.phase == "watch":
+        candidates.append(
+            OverlappedRelease(
+                id=earlier.id,
+                number=earlier.number,
+                watch_until=earlier.watch_until,
+                jobs=tuple(previous.fallback.digests),
+                fallback=previous.fallback,
+            )
+        )
+    good = {entry.number: entry for entry in history.releases if entry.status == DEPLOYED}
+    jobs = {job.id: job for job in stack_jobs(state, release.namespace, release.stack)}
+    included = {step.job_id for step in release.services}
+    overlapped = []
+    # A revert past one release also undoes all later ones, so the first that cannot be undone ends the list.
+    for entry in reversed(candidates):
+        target = good.get(entry.fallback.number)
+        is_watched = entry.number in good and entry.watch_until > release.submit_time
+        if target is None or not is_watched or not included.issuperset(entry.jobs):
+            break
+        fallback = _fallback(release, target, jobs, state)
+        fallback = replace(
+            fallback,
+            obstacle=fallback.obstacle or entry.fallback.obstacle,
+            plain_volumes=entry.fallback.plain_volumes,
+        )
+        overlapped.append(replace(entry, fallback=fallback))
+    return replace(row, overlapped=tuple(reversed(overlapped))) if overlapped else row
 
 
 def _step(job: Job, state: Snapshot, *, is_migration: bool) -> ServiceRollout:
@@ -144,12 +187,8 @@ def _has_worked(state: Snapshot, namespace: str, job_id: str, entry: Release) ->
 
 
 def _fallback(
-    release: StackRelease, history: ReleaseList, jobs: Mapping[str, Job], state: Snapshot
+    release: StackRelease, target: Release, jobs: Mapping[str, Job], state: Snapshot
 ) -> Fallback:
-    good = [entry for entry in history.releases if entry.status == DEPLOYED]
-    if not good:
-        return Fallback()
-    target = good[-1]
     digests = {
         step.job_id: digest
         for step in release.services

@@ -19,6 +19,8 @@ from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import (
     MAX_JOBS,
     MAX_TEXT,
+    OVERLAP_FORMAT,
+    Fallback,
     ReleaseOrigin,
     ReleaseResponse,
     StackRelease,
@@ -39,7 +41,7 @@ from nomadpy.runtime.errors import (
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.access.variables.endpoints import path_error
 from nomadpy.server.applications.releases.baseline import with_baseline
-from nomadpy.server.applications.releases.drafting import draft, numbered
+from nomadpy.server.applications.releases.drafting import draft, numbered, with_overlapped
 from nomadpy.server.applications.releases.plain_volumes import with_plain_volumes
 from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor
@@ -157,7 +159,9 @@ class Releases:
         if may_access("read") and may_access("write"):
             editor = RecordEditor(self._services, namespace, request.stack)
             row = numbered(row, editor.history, previous, state)
-            row = await self._with_admitted_fallback(context, row, state)
+            if core.log_format() >= OVERLAP_FORMAT:
+                row = with_overlapped(row, editor.history, previous, state)
+            row = await self._with_admitted_fallbacks(context, row, state)
             row = await with_plain_volumes(self._services, row, state)
             record = None if request.dry_run else editor.write()
         if request.dry_run:
@@ -190,15 +194,29 @@ class Releases:
             await asyncio.sleep(0)
         return staged, warnings
 
-    async def _with_admitted_fallback(
+    async def _with_admitted_fallbacks(
         self, context: CallContext, row: StoredRelease, state: Snapshot
     ) -> StoredRelease:
         """The leader reverts only what the submitter could have reverted."""
         namespace = row.release.namespace
-        obstacle = row.fallback.obstacle
+        admitted = functools.partial(self._admitted, context, namespace, state)
+        overlapped = [
+            replace(entry, fallback=await admitted(entry.fallback))
+            for entry in row.overlapped or ()
+        ]
+        return replace(
+            row,
+            fallback=await admitted(row.fallback),
+            overlapped=tuple(overlapped) or msgspec.UNSET,
+        )
+
+    async def _admitted(
+        self, context: CallContext, namespace: str, state: Snapshot, fallback: Fallback
+    ) -> Fallback:
+        obstacle = fallback.obstacle
         if not _may_revert(context, namespace):
             obstacle = "its token has neither submit-job nor revert-job"
-        for job_id, digest in row.fallback.digests.items():
+        for job_id, digest in fallback.digests.items():
             versions = (
                 job for job in state.job_versions(namespace, job_id) if job_digest(job) == digest
             )
@@ -207,7 +225,7 @@ class Releases:
                     await self._services.enforcement.check(state, earlier, context.principal)
             except ValidationError:
                 obstacle = f'a job policy rejects the earlier version of "{job_id}"'
-        return replace(row, fallback=replace(row.fallback, obstacle=obstacle))
+        return replace(fallback, obstacle=obstacle)
 
 
 def _forecast(row: StoredRelease, state: Snapshot, warnings: dict[str, str]) -> ReleaseResponse:

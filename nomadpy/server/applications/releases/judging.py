@@ -10,6 +10,8 @@ from http import HTTPStatus
 from types import MappingProxyType
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from nomadpy.models.network.requests import CLIENT_CLOSED, PathRequests, ServiceRequests
 from nomadpy.models.stacks.calls import NO_RESPONSE, PORT_CLOSED, REDIRECT_LOOP
 from nomadpy.models.stacks.release import ReleaseFailure, TrafficBaseline
@@ -29,6 +31,8 @@ _INTERVAL_ERRORS = 3
 _BASELINE_REQUESTS = 20
 _PATH_REQUESTS = 10
 """How many requests show how a path behaves."""
+_TELLING_REQUESTS = 100
+"""With fewer requests than this, a baseline may have missed the usual errors."""
 _PATH_FAILING_S = BAD_INTERVALS * _INTERVAL_S
 _RATIO_MARGIN = 0.1
 """By how much an error ratio must exceed twice the earlier one. Half of that applies above an earlier ratio of 30%."""
@@ -127,6 +131,31 @@ def traffic_baseline(minutes: ServiceRequests, seconds: ServiceRequests) -> Traf
         failing_paths=tuple(sorted(failing)),
         medians_ms=medians_ms,
     )
+
+
+def with_earlier_errors(
+    baseline: TrafficBaseline,
+    earlier: TrafficBaseline,
+    figures: ServiceRequests | None,
+    *,
+    is_same_code: bool,
+) -> TrafficBaseline:
+    """Add the errors from before the previous release, if the `figures` since then are too few to show them.
+
+    is_same_code: that release has failed, so it has not repaired anything.
+    """
+    if baseline.requests >= _TELLING_REQUESTS:
+        return baseline
+    paths = figures.busiest_paths if figures else ()
+    repaired = {_name(path) for path in paths if not _mostly_fails(path)}
+    failing = set(baseline.failing_paths) | (set(earlier.failing_paths) - repaired)
+    baseline = replace(baseline, failing_paths=tuple(sorted(failing)))
+    if not is_same_code:
+        return baseline
+    requests = baseline.requests + earlier.requests
+    errors = baseline.error_ratio * baseline.requests + earlier.error_ratio * earlier.requests
+    ratio = max(baseline.error_ratio, errors / max(requests, 1))
+    return replace(baseline, requests=max(baseline.requests, earlier.requests), error_ratio=ratio)
 
 
 def _working_paths(figures: ServiceRequests) -> dict[str, PathRequests]:

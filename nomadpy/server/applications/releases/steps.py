@@ -32,7 +32,7 @@ from nomadpy.server.applications.releases.progress import (
     progress_of,
 )
 from nomadpy.server.applications.releases.reverting import plan_revert, without_instances
-from nomadpy.server.applications.releases.roles import migrations_of
+from nomadpy.server.applications.releases.roles import migrations_of, workers_among
 
 _OUTAGE_NOTE = (
     "The previous release began to fail in the same way during the update, so the cause is probably outside the stack. "
@@ -103,6 +103,7 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
         note = f"The return to release {release.reverts_to} failed too. {failure.reason}."
         return Step(row.updated(phase="done", notes=(*release.notes, note)))
     row = row.updated(phase="done", status=FAILED, failure=failure)
+    row = _with_shared_blame(row, failure, observed)
     is_own_change = failure.job_id in row.fallback.digests and not row.was_deployed
     if not (is_own_change or row.blames_own_changes):
         return Step(row)
@@ -116,6 +117,28 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
         if version.stable
     ]
     return Step(row, withdrawn=withdrawn)
+
+
+def _with_shared_blame(
+    row: StoredRelease, failure: ReleaseFailure, observed: Observed
+) -> StoredRelease:
+    """Fall back past the overlapped release that last changed what fails, unless this release has changed that too."""
+    release = row.release
+    if failure.job_id:
+        suspects = {failure.job_id}
+    elif failure.cause == "requests":
+        jobs = [job for job, _ in _jobs(row, release.services, observed)]
+        migrations = {step.job_id for step in release.services if step.is_migration}
+        suspects = {job.id for job in jobs} - workers_among(jobs) - migrations
+    else:
+        return row
+    if not suspects.isdisjoint(row.fallback.digests):
+        return row
+    for entry in reversed(row.overlapped or ()):
+        if changed := ", ".join(sorted(suspects.intersection(entry.jobs))):
+            note = f"Release {entry.number}, which changed {changed}, was still being watched, so it has failed too."
+            return replace(row.updated(notes=(*release.notes, note)), fallback=entry.fallback)
+    return row
 
 
 def _with_findings(row: StoredRelease, evidence: Evidence) -> StoredRelease:

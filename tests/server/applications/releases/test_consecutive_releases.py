@@ -1,0 +1,73 @@
+"""A release that follows another closely neither hides that one's faults nor gets the blame for older errors."""
+
+import asyncio
+
+import pytest
+
+from nomadpy.state.tables.releases import of_stack
+from tests.support.server.release_site import application, site
+
+
+def stack_of(web, worker):
+    """Each argument is a service's version and kind."""
+    return application(*web, "one-replica", 1)[0], application(*worker, "one-replica", 1)[1]
+
+
+GOOD = (1, "good")
+CRASHING = (2, "crashing-worker")
+LATE = (2, "fails-later")
+NEWER = (3, "good")
+
+
+@pytest.mark.parametrize(
+    ("releases", "history", "versions"),
+    [
+        ([(GOOD, CRASHING), (NEWER, CRASHING)], ["failed", "failed"], (1, 1)),
+        ([(GOOD, CRASHING), (NEWER, CRASHING), (NEWER, CRASHING)], ["failed", "failed"], (1, 1)),
+        ([(GOOD, CRASHING), (NEWER, CRASHING), ((4, "good"), CRASHING)], ["failed"] * 3, (1, 1)),
+        ([(LATE, GOOD), (LATE, NEWER)], ["failed", "failed"], (1, 1)),
+        ([(GOOD, CRASHING), (GOOD, NEWER)], ["deployed", "deployed"], (1, 3)),
+        ([(GOOD, NEWER), (LATE, NEWER)], ["deployed", "failed"], (1, 3)),
+        ([(NEWER, GOOD), (NEWER, CRASHING)], ["deployed", "failed"], (3, 1)),
+    ],
+)
+async def test_a_release_is_still_watched_after_the_next_one(releases, history, versions):
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        for release in releases:
+            assert (await running.up(*stack_of(*release))).status == "deployed"
+        await running.wait()
+        assert await running.app.history() == ["deployed", *history]
+        rows = reversed(of_stack(running.app.world.state, "default", "app"))
+        statuses = {row.release.number: row.release.status for row in rows}
+        assert list(statuses.values()) == ["deployed", *history]
+        assert running.running() == {"web": [versions[0]], "worker": [versions[1]]}
+
+
+async def test_a_release_whose_watch_has_ended_is_not_reverted_with_the_next_one():
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        await running.up(*stack_of(NEWER, GOOD), until="done")
+        await running.up(*stack_of(NEWER, NEWER))
+        running.error_ratio = 1
+        await running.wait()
+        assert await running.app.history() == ["deployed", "deployed", "failed"]
+
+
+@pytest.mark.parametrize(("kind", "status"), [("good", "deployed"), ("one-path", "failed")])
+async def test_the_traffic_before_a_reverted_release_judges_the_next_one(kind, status):
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        running.error_ratio = 0.5 if kind == "good" else 0
+        await asyncio.sleep(60)
+        await running.app.submit(*stack_of(GOOD, CRASHING))
+        while running.app.release.phase != "revert":
+            await asyncio.sleep(0.25)
+        running.has_visitors = False
+        usual_ratio, running.error_ratio = running.error_ratio, 0
+        await running.wait()
+        await asyncio.sleep(10)
+        await running.app.submit(*stack_of((1 if kind == "good" else 3, kind), NEWER))
+        running.has_visitors = True
+        running.error_ratio = usual_ratio
+        assert (await running.wait()).status == status
