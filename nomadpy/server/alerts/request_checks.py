@@ -189,12 +189,14 @@ def _backends(facts: Facts, namespace: str, job_ids: Sequence[str]) -> str:
 
 
 def _restart_ns(facts: Facts, condition: Condition, job_ids: Sequence[str]) -> int:
-    """Return when the current errors began, or 0 if a stored alert already started under the same release."""
-    if condition.kind != "ingress-errors":
-        return 0
-    service = condition.subject.removeprefix("service/")
-    onset_ns = facts.error_onsets_ns.get((condition.namespace, service), 0)
+    """Return when the current problem began, or 0 if a stored alert already started under the same release."""
     stored = facts.state.rows(ALERTS).get(condition.id)
+    if condition.kind == "ingress-errors":
+        service = condition.subject.removeprefix("service/")
+        onset_ns = facts.error_onsets_ns.get((condition.namespace, service), 0)
+    else:
+        has_returned = stored is not None and stored.clear_time
+        onset_ns = facts.now_ns if has_returned else 0
     if stored is None:
         return onset_ns
     marks = facts.releases_of(facts.state, condition.namespace, job_ids)

@@ -261,6 +261,21 @@ async def test_only_lasting_slowness_raises_an_alert_which_survives_an_election(
         assert not alerts(world, "ingress-slow")
 
 
+async def test_slowness_that_returns_under_a_later_release_starts_its_alert_again(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await world.register(SITE)
+        await node.serve_for(240, ms=8000)
+        (first,) = alerts(world, "ingress-slow")
+        await world.register(SITE | {"Meta": {"version": "2"}})
+        while not alerts(world, "ingress-slow")[0].clear_time:
+            await node.serve_for(5)
+        await node.serve_for(40, ms=8000)
+        (second,) = alerts(world, "ingress-slow")
+        assert second.start_time > world.state.job("default", SITE["ID"]).submit_time
+        assert second.cause.partition("began after")[2] != first.cause.partition("began after")[2]
+
+
 async def test_paths_need_read_logs_everywhere(tmp_path):
     async with managed() as admin, contextlib.AsyncExitStack() as stack:
         world = admin.world
