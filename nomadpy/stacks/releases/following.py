@@ -112,9 +112,13 @@ class ReleaseFollower:
             self._client.report(f"Returning to release {release.reverts_to}.")
 
     def _explain_wait(self, release: StackRelease) -> None:
-        if release.phase == "watch":
+        if release.phase == "watch" and "watch" not in self._reported:
+            self._reported.add("watch")
             seconds = (release.watch_until - release.modify_time) // 10**9
-            self._report_once(f"Watching the release's requests for {seconds}s.")
+            self._client.report(f"Watching the release's requests for {seconds}s.", "step")
+        elif release.phase == "revert" and "revert" not in self._reported:
+            self._reported.add("revert")
+            self._client.report("Waiting for the revert to finish.", "step")
         elif release.phase == "verify" and "verify" not in self._reported:
             self._reported.add("verify")
             problems = self._problems(release)
