@@ -9,7 +9,7 @@ from nomadpy.models.allocations.allocation import alloc_index
 from nomadpy.models.cluster.alerts import FAULT
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.nodes.dependencies import current_failures
+from nomadpy.models.nodes.dependencies import PROXY_PORTS, current_failures
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.runtime.units import SECOND
@@ -46,6 +46,21 @@ def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
         if job and is_scaled and not any(group.count for group in job.task_groups or ()):
             return f'"{job.id}" was scaled to zero'
     return ""
+
+
+def failed_proxy(state: Snapshot, job: Job) -> str:
+    """Return a clause if all of a job's running instances need a service proxy that is down, or ""."""
+    clause = ""
+    for alloc in current_allocations(state, job):
+        if alloc.client_status != "running" or (node := state.node(alloc.node_id)) is None:
+            continue
+        proxies = (failure for failure in current_failures(node) if PROXY_PORTS in failure.scopes)
+        if (
+            failure := next((proxy for proxy in proxies if proxy.impairs_alloc(alloc)), None)
+        ) is None:
+            return ""
+        clause = failure.on(node)
+    return clause
 
 
 def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) -> bool:

@@ -22,6 +22,7 @@ from nomadpy.models.stacks.release import (
 )
 from nomadpy.models.stacks.verdict import RECOVERY_S, HealthWatch, describe_health, restarts_of
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.disturbances import failed_proxy
 from nomadpy.server.applications.releases.judging import STARTING_S, Evidence
 from nomadpy.server.applications.releases.progress import (
     Observed,
@@ -275,7 +276,13 @@ def _verify(row: StoredRelease, observed: Observed) -> Step:
             reason = f"{describe_health(job.id, health)}, while {observed.evidence.disturbance}"
             failure = _failure_of(job, reason, observed)
             return Step(row.updated(phase="done", status=FAILED, failure=failure))
-        is_verified = is_verified and verdict != "wait"
+        # Its tasks are healthy, but they can neither find other services nor be reached by them.
+        proxy_problem = failed_proxy(observed.state, job)
+        if proxy_problem and elapsed_s > RECOVERY_S:
+            reason = f'Job "{job.id}" is cut off from other services, because {proxy_problem}'
+            failure = ReleaseFailure(cause="service", reason=reason)
+            return Step(row.updated(phase="done", status=FAILED, failure=failure))
+        is_verified = is_verified and verdict != "wait" and not proxy_problem
     if (
         observed.evidence.disturbance
         and not observed.evidence.is_conclusive

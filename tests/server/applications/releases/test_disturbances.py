@@ -4,14 +4,25 @@ import asyncio
 import contextlib
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import TaskState, alloc_index
-from nomadpy.models.calls import JobScale
-from nomadpy.rpc.methods import jobs
+from nomadpy.models.calls import JobScale, NodeDrainWrite
+from nomadpy.models.jobs.resources import NetworkResource
+from nomadpy.models.nodes.dependencies import (
+    FAILING,
+    NETWORKS,
+    PROXY_PORTS,
+    DependencyFailure,
+    attribute_of,
+)
+from nomadpy.models.nodes.node import DrainSpec
+from nomadpy.rpc.methods import jobs, nodes
 from nomadpy.server.applications.releases.disturbances import stopped_service
 from nomadpy.state.tables.releases import newest
-from tests.support.server.release_world import service, stack, web
+from tests.support.server.network_world import PLUGINS
+from tests.support.server.release_world import App, service, stack, web
 
 DOWN = '"db", which the release did not change, was down'
 
@@ -73,3 +84,54 @@ async def test_added_instances_do_not_hide_that_an_earlier_one_failed_or_restart
         assert outage(app) == ""
         await report(app, 1, status)
         assert outage(app) == DOWN
+
+
+@pytest.mark.parametrize(
+    ("scopes", "recovers", "status"),
+    [
+        ((NETWORKS, PROXY_PORTS), False, "failed"),
+        ((NETWORKS, PROXY_PORTS), True, "deployed"),
+        ((NETWORKS,), False, "deployed"),
+    ],
+)
+async def test_a_release_is_not_deployed_while_its_proxy_is_down(scopes, recovers, status):
+    def bridged(version):
+        spec = service("worker", version)
+        spec["TaskGroups"][0]["Networks"] = [{"Mode": "bridge"}]
+        return spec
+
+    async with stack() as app:
+        node = app.node.node
+        networks = [*node.node_resources.networks, NetworkResource(mode="bridge")]
+        resources = replace(node.node_resources, networks=networks)
+        working = node.attributes | {f"plugins.cni.version.{name}": "1.1.1" for name in PLUGINS}
+        await app.node.register(node_resources=resources, attributes=working)
+        await app.up(bridged(1))
+        failure = DependencyFailure(name="it", stage=FAILING, summary="it is down", scopes=scopes)
+        await app.node.register(attributes=working | attribute_of([failure]))
+        await app.submit(bridged(2))
+        for second in range(120):
+            await asyncio.sleep(1)
+            await app.obey()
+            if recovers and second == 30:
+                await app.node.register(attributes=working)
+        assert (app.release.status, app.running()) == (status, [("worker", 2)])
+        assert status == "deployed" or "it is down on node" in app.release.failure.reason
+
+
+@pytest.mark.parametrize(
+    ("fails", "status", "version"), [(False, "deployed", 2), (True, "failed", 1)]
+)
+async def test_a_release_gets_its_own_verdict_while_its_node_is_drained(fails, status, version):
+    async with stack() as app:
+        await app.up(web(1), service("worker", 1))
+        other = App(app.world, await app.world.node("n1"))
+        await app.submit(web(2, fails=fails), service("worker", 2))
+        await app.world.settled()
+        await app.world.call(nodes.DRAIN, NodeDrainWrite(node_id=app.node.id, spec=DrainSpec()))
+        for _ in range(300):
+            await asyncio.sleep(1)
+            await app.obey()
+            await other.obey()
+        assert (app.release.phase, app.release.status) == ("done", status)
+        assert (app.running(), other.running()) == ([], [("web", version), ("worker", version)])
