@@ -113,8 +113,9 @@ def _unsilenced(members: Sequence[Alert], channel: StoredChannel) -> list[Alert]
 
 
 def _has_restarted(alert: Alert, previous: Notice, now_ns: int) -> bool:
-    """Return whether errors have been back for a minute under a later release than the last message named."""
-    is_announced = alert.kind == "ingress-errors" and alert.id in previous.alert_ids
+    """Return whether errors or slowness have been back for a minute under a later release than the last message named."""
+    is_about_requests = alert.kind in ("ingress-errors", "ingress-slow")
+    is_announced = is_about_requests and alert.id in previous.alert_ids
     return is_announced and previous.time < alert.start_time <= now_ns - MINUTE
 
 

@@ -74,7 +74,7 @@ async def with_baseline(
     row = await _measure(services, row, jobs, previous)
     if inherited:
         row = _inherit(row, inherited)
-    elif previous:
+    if previous:
         row = _with_overlapped_jobs(row, previous)
     if release.rollback_to:
         # An earlier version lacks the pages that were added since.
@@ -143,12 +143,15 @@ def _inherit(row: StoredRelease, earlier: StoredRelease) -> StoredRelease:
 
 
 def _with_overlapped_jobs(row: StoredRelease, previous: StoredRelease) -> StoredRelease:
-    """Keep counting the crashes of the jobs that an overlapped release has changed."""
+    """Keep counting the crashes of the jobs that an overlapped release has changed. Their outages excuse nothing."""
     watched = {job_id for entry in row.overlapped or () for job_id in entry.jobs}
+    bystanders = tuple(job_id for job_id in row.baseline.bystanders if job_id not in watched)
     watched -= {*row.baseline.steady_jobs, *row.fallback.digests}
     added = [job_id for job_id in previous.baseline.steady_jobs if job_id in watched]
     steady_jobs = (*row.baseline.steady_jobs, *added)
-    return replace(row, baseline=replace(row.baseline, steady_jobs=steady_jobs))
+    return replace(
+        row, baseline=replace(row.baseline, steady_jobs=steady_jobs, bystanders=bystanders)
+    )
 
 
 def _for_older_servers(row: StoredRelease) -> StoredRelease:

@@ -44,6 +44,17 @@ async def test_a_release_is_still_watched_after_the_next_one(releases, history, 
         assert running.running() == {"web": [versions[0]], "worker": [versions[1]]}
 
 
+async def test_the_crashes_of_a_backend_from_the_previous_release_are_no_outside_outage():
+    async with site() as running:
+        for release in ((GOOD, GOOD), (GOOD, CRASHING), (NEWER, CRASHING)):
+            web, backend = stack_of(*release)
+            backend["TaskGroups"][0]["Networks"] = [{"DynamicPorts": [{"Label": "main"}]}]
+            await running.up(web, backend)
+        await running.wait()
+        assert await running.app.history() == ["deployed", "failed", "failed"]
+        assert running.running() == {"web": [1], "worker": [1]}
+
+
 async def test_a_release_whose_watch_has_ended_is_not_reverted_with_the_next_one():
     async with site() as running:
         await running.up(*stack_of(GOOD, GOOD))
