@@ -7,6 +7,7 @@ import pytest
 from nomadpy.cli.commands import importing
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
+from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.stacks import _PrintedRollout
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.replies import JobRegisterResponse
@@ -60,7 +61,7 @@ def test_a_task_is_up_only_if_its_node_agrees(
 def test_repeating_a_failed_import_fails_until_the_job_recovers(
     monkeypatch, capsys, state, deployment, status
 ):
-    monkeypatch.setattr(importing.Follower, "evaluation", lambda *_: 0)
+    monkeypatch.setattr(Follower, "evaluation", lambda *_: 0)
     routes = {
         "GET /v1/job/j/health": {"State": state, "Reason": "it crashed"},
         "GET /v1/job/j/deployment": deployment,
