@@ -16,7 +16,7 @@ job "queued" {
     config {
       image   = "IMAGE"
       command = "wget"
-      args    = ["-T", "3600", "-qO-", "GATE_URL/${NOMAD_META_number}"]
+      args    = ["-qO-", "GATE_URL/${NOMAD_META_number}"]
     }
     resources {
       cpu    = 50
