@@ -12,7 +12,7 @@ nothing, a server freezes new objects unscanned for a few seconds, and then samp
 Frozen objects can become garbage too, such as the runner of a finished allocation. Everything
 is therefore scanned when the heap has grown more than the state explains. That takes seconds on
 a large server, which does it at most once an hour. On a busy host, even a small server's scan can
-outlast the election timeout, so a leader waits until its heap has doubled.
+outlast the election timeout, so a leader waits until its heap is twice as large.
 
 Python triggers a collection when allocations outnumber deallocations. State updates free as
 many objects as they create, so new objects would pile up uncollected. `collect_steadily` adds
@@ -46,8 +46,8 @@ GROWTH = 1.25
 SMALL_HEAP_BLOCKS = 2_000_000
 SMALL_HEAP_EVERY_S, SMALL_HEAP_GROWTH = 300.0, 1.1
 """The same two limits for a heap that takes a fraction of a second to scan."""
-LEADER_GROWTH = 2.0
-"""The growth factor for a leader with followers, whatever its size."""
+LEADER_FACTOR = 2.0
+"""How much larger the heap of a leader with followers must be than that of another server."""
 BLOCKS_OF_A_ROW = 40
 """The blocks of memory that each row explains, in addition to those of the code. A running allocation has about 25."""
 YOUNG_EVERY_S = 0.1
@@ -125,10 +125,9 @@ class _Tuner:
             return False
         self._judged_s = now_s
         growth = SMALL_HEAP_GROWTH if is_small else GROWTH
-        if self._has_followers():
-            growth = LEADER_GROWTH
         explained = self._code_blocks + BLOCKS_OF_A_ROW * self._rows()
-        return blocks >= max(growth * self._smallest, explained)
+        limit = max(growth * self._smallest, explained)
+        return blocks >= (LEADER_FACTOR * limit if self._has_followers() else limit)
 
 
 def collect_what_is_new(

@@ -126,12 +126,11 @@ def test_a_heap_that_grew_with_the_state_is_not_scanned() -> None:
     [
         (890_000, 7_500, False, False),
         (910_000, 7_500, False, True),
-        (1_190_000, 0, True, False),
-        (1_200_000, 0, True, True),
-        (1_900_000, 40_000, True, False),
+        (1_790_000, 7_500, True, False),
+        (1_810_000, 7_500, True, True),
     ],
 )
-def test_a_server_is_scanned_only_for_unexplained_growth_and_a_leader_only_once_it_has_doubled(
+def test_a_server_is_scanned_only_for_unexplained_growth_and_a_leader_at_twice_the_size(
     monkeypatch, blocks, rows, has_followers, is_scanned
 ) -> None:
     heap = {"blocks": 600_000, "rows": 0}
