@@ -18,6 +18,7 @@ from nomadpy.runtime.printable import one_line
 
 TIMEOUT_S = 30.0
 MAX_ADDRESSES = 64
+MAX_OUTPUT_BYTES = 1 << 20
 _MAX_ERROR_LENGTH = 200
 _EXEC = "exec="
 _HOST_NAME = re.compile(r"[\w.-]{1,253}", re.ASCII)
@@ -122,7 +123,9 @@ def _parse(query: str) -> list[str] | dict[str, str]:
 async def _run(command: list[str]) -> list[str]:
     name = os.path.basename(command[0])
     try:
-        done = await programs.run_async(command, TIMEOUT_S, start_new_session=True)
+        done = await programs.run_async(
+            command, TIMEOUT_S, max_bytes=MAX_OUTPUT_BYTES, start_new_session=True
+        )
     except TimeoutError as error:
         raise DiscoveryError(f"`{name}` timed out after {TIMEOUT_S:g} s") from error
     except OSError as error:
@@ -132,4 +135,4 @@ async def _run(command: list[str]) -> list[str]:
         raise DiscoveryError(
             f"`{name}` exited with {done.returncode}: {reason or 'no error output'}"
         )
-    return done.stdout.split(maxsplit=MAX_ADDRESSES)[:MAX_ADDRESSES]
+    return done.stdout.removeprefix("\ufeff").split(maxsplit=MAX_ADDRESSES)[:MAX_ADDRESSES]

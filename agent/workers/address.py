@@ -6,13 +6,14 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from nomadpy.agent.hooks.base import HookedTask
-from nomadpy.agent.task_env import ports_of
-from nomadpy.jobspec.workers import CONTAINER_DRIVERS
+from nomadpy.jobspec.workers import CONTAINER_DRIVERS, container_network_mode
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.models.jobs.run import Workers
 from nomadpy.models.jobs.workers import DEFAULT_PORT, PORT_LABEL
 
 LOOPBACK = "127.0.0.1"
+_WITHOUT_HOST_PORTS = ("none", "container:", "task:")
+"""In these network modes, a container can neither listen on a port of the host nor map one."""
 
 
 class Address(NamedTuple):
@@ -50,12 +51,15 @@ def addresses_of(
     if task.network is not None and task.network.ip:
         return [Address(task.network.ip, port, inside(task.network.ip))]
     assigned = _assigned_port(task)
-    if assigned is None:
+    is_off_host = container_network_mode(task.task).startswith(_WITHOUT_HOST_PORTS)
+    if assigned is None or is_off_host:
         return []
     hosts = filter(None, dict.fromkeys((LOOPBACK, assigned.host_ip)))
     return [Address(host, assigned.value) for host in hosts]
 
 
 def _assigned_port(task: HookedTask) -> PortMapping | None:
-    ports = ports_of(task.alloc, task.task.name)
+    """Only a group's port counts, because a job can choose the number of one in a task's `resources`."""
+    allocated = task.alloc.allocated_resources
+    ports = (allocated.shared.ports if allocated else None) or ()
     return next((port for port in ports if port.label == PORT_LABEL), None)

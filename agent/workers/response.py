@@ -21,6 +21,7 @@ from nomadpy.models.jobs.run_files import RunFile, TaskOutput
 from nomadpy.models.jobs.workers import INLINE_BYTES, Ending, Outcome
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.runtime.network.content_disposition import parameter_of
+from nomadpy.runtime.network.multipart_readers import MultipartReader, PartReader
 
 MAX_ERROR_BYTES = 1 << 20
 _TEMPORARY_STATUSES = (408, 429)
@@ -114,18 +115,19 @@ class _Result:
         if _is_multipart(headers):
             await self._read_parts(response)
         else:
-            await self._add(_file_name(headers), response.content.iter_any())
+            name = _file_name(headers.get("Content-Disposition", ""))
+            await self._add(name, response.content.iter_any())
         if self._staging is not None:
             await self._staging.publish()
 
     async def _read_parts(self, response: aiohttp.ClientResponse) -> None:
         try:
-            reader = aiohttp.MultipartReader(response.headers, response.content)
+            reader = MultipartReader(response.headers, response.content)
             while (part := await reader.next()) is not None:
-                if not isinstance(part, aiohttp.BodyPartReader):
+                if not isinstance(part, PartReader):
                     raise InvalidRequestError("it has nested multipart data")
                 _check_unencoded(part.headers)
-                await self._add(_file_name(part.headers), _chunks(part))
+                await self._add(_file_name(part.disposition), _chunks(part))
         # aiohttp reports some malformed parts with assertions.
         except (ValueError, AssertionError, RuntimeError, HttpProcessingError) as error:
             raise InvalidRequestError("it is not valid multipart data") from error
@@ -178,15 +180,14 @@ class _Result:
         return RunFile(name=name, size=blob.size, digest=blob.digest)
 
 
-def _file_name(headers: Mapping[str, str]) -> str | None:
-    disposition = headers.get("Content-Disposition")
+def _file_name(disposition: str) -> str | None:
     try:
         return parameter_of(disposition, "filename") if disposition else None
-    except (ValueError, TypeError) as error:
+    except ValueError as error:
         raise InvalidRequestError(f"a file name is invalid: {str(error)[:200]}") from error
 
 
-async def _chunks(part: aiohttp.BodyPartReader) -> AsyncIterator[bytes]:
+async def _chunks(part: PartReader) -> AsyncIterator[bytes]:
     while not part.at_eof():
         if chunk := await part.read_chunk(READ_BYTES):
             yield chunk

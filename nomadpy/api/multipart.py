@@ -5,54 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from typing import Any
 
-from aiohttp import multipart, web
+from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
-from multidict import CIMultiDict, CIMultiDictProxy
 
 from nomadpy.api.messages import Request
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.network.content_disposition import parameter_of
+from nomadpy.runtime.network.multipart_readers import MultipartReader, PartReader
 
 CHUNK_BYTES = 256 * 1024
 CHARSET_FIELD = "_charset_"
 """Browsers put the form's encoding in a hidden field with this name (RFC 7578, section 4.6)."""
 _MAX_CHARSET_FIELDS = 16
-_MAX_PREAMBLE_LINES = 100
-
-
-class _PartReader(multipart.BodyPartReader):
-    """Hides Content-Disposition from aiohttp, which loses its place after CHARSET_FIELD and logs malformed values."""
-
-    def __init__(
-        self, boundary: bytes, headers: CIMultiDictProxy[str], *args: Any, **kwargs: Any
-    ) -> None:
-        others = CIMultiDict(headers)
-        self.disposition = others.popall("Content-Disposition", [""])[0]
-        super().__init__(boundary, CIMultiDictProxy(others), *args, **kwargs)
-
-
-class _FormReader(multipart.MultipartReader):
-    """Limits the preamble, which aiohttp skips line by line without yielding to other tasks."""
-
-    part_reader_cls = _PartReader
-    _preamble_lines = 0
-
-    async def _readline(self) -> bytes:
-        if self._at_bof:
-            if self._preamble_lines > _MAX_PREAMBLE_LINES:
-                raise ValueError(
-                    f"its first {_MAX_PREAMBLE_LINES} lines lack the boundary that Content-Type names"
-                )
-            self._preamble_lines += 1
-        return await super()._readline()
 
 
 class Part:
     """A field. filename: None unless it is a file."""
 
-    def __init__(self, reader: _PartReader, timeout_s: float) -> None:
+    def __init__(self, reader: PartReader, timeout_s: float) -> None:
         self._reader = reader
         self._timeout_s = timeout_s
         self.name = parameter_of(reader.disposition, "name") or ""
@@ -80,7 +51,7 @@ def is_form(headers: Mapping[str, str]) -> bool:
 async def parts(request: Request, timeout_s: float) -> AsyncGenerator[Part, None]:
     """Yield a form's fields. The caller limits their number. timeout_s: for each read."""
     async with _reading(timeout_s):
-        reader = _FormReader(request.headers, request.content)
+        reader = MultipartReader(request.headers, request.content)
     charset_fields = 0
     while True:
         # Reading from the buffer never yields to other tasks, and it can hold thousands of parts.
@@ -89,7 +60,7 @@ async def parts(request: Request, timeout_s: float) -> AsyncGenerator[Part, None
             body = await reader.next()
             if body is None:
                 return
-            if not isinstance(body, _PartReader):
+            if not isinstance(body, PartReader):
                 raise InvalidRequestError("the form is invalid: parts cannot be nested")
             part = Part(body, timeout_s)
         if part.name == CHARSET_FIELD:

@@ -57,6 +57,12 @@ def main_tasks(group: TaskGroup) -> list[Task]:
     return [task for task in group.tasks or () if task.lifecycle is None]
 
 
+def container_network_mode(task: Task) -> str:
+    """Return a container's `network_mode`, or "" for any other task."""
+    config = (task.config or {}) if task.driver in CONTAINER_DRIVERS else {}
+    return str(config.get("network_mode") or "")
+
+
 def worker_errors(job: Job, max_count: int) -> Iterator[str]:
     """Yield the errors in a job's `workers` block. max_count: the server's job_max_count, or 0."""
     block = workers_of(job)
@@ -108,7 +114,9 @@ def _job_errors(job: Job, policy: RunPolicy, settings: Workers) -> Iterator[str]
         yield "workers port requires a network of the task's own; on the host's network, listen on $PORT"
     if not settings.port and protocol.PORT_VARIABLE in (task.env or {}):
         yield "the task sets PORT itself, so set the same port in the workers block"
-    networks = group.networks or ()
+    if container_network_mode(task) == "none":
+        yield 'workers get their runs over HTTP, so replace network_mode = "none" with a group network'
+    networks = [*(group.networks or ()), *((task.resources and task.resources.networks) or ())]
     ports = (port for network in networks for port in _ports_of(network))
     if any(port.label == protocol.PORT_LABEL for port in ports):
         yield f'the port label "{protocol.PORT_LABEL}" is reserved in a job with workers; rename it'

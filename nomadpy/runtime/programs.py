@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import signal
 import subprocess
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
 
 _SHOWN_WORDS = 6
 _SHOWN_CHARACTERS = 1000
+_READ_BYTES = 64 << 10
 _KILL_WAIT_S = 1.0
 _DELETED = " (deleted)\n"
 
@@ -75,30 +77,49 @@ async def start_async(*command: str | os.PathLike[str], **options: Any) -> Proce
 
 
 async def run_async(
-    command: Sequence[str], timeout_s: float | None, **options: Any
+    command: Sequence[str], timeout_s: float | None, *, max_bytes: int = 0, **options: Any
 ) -> subprocess.CompletedProcess[str]:
     """Return the result, whatever the exit code. Raises OSError and TimeoutError.
 
+    max_bytes: the limit for each of stdout and stderr, or 0 for none.
     A timeout or cancellation kills the program. With `start_new_session`, its children never outlive this call.
     """
     import asyncio
 
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     process = await start_async(*command, **pipes | options)
-    try:
-        async with asyncio.timeout(timeout_s):
-            stdout, stderr = (
-                (data or b"").decode(errors="replace") for data in await process.communicate()
-            )
-    finally:
-        # A process that is blocked on a dead disk does not exit.
-        with contextlib.suppress(ProcessLookupError, TimeoutError):
+
+    def kill() -> None:
+        with contextlib.suppress(ProcessLookupError):
             if options.get("start_new_session"):
                 os.killpg(process.pid, signal.SIGKILL)
             if process.returncode is None:
                 process.kill()
+
+    async def read(stream: asyncio.StreamReader | None) -> bytearray:
+        data = bytearray()
+        # This reads to the end, because `wait` does not return while a pipe is full.
+        while stream is not None and (chunk := await stream.read(_READ_BYTES)):
+            if 0 < max_bytes < len(data):
+                kill()
+            else:
+                data += chunk
+        return data
+
+    try:
+        async with asyncio.timeout(timeout_s):
+            outputs = await asyncio.gather(read(process.stdout), read(process.stderr))
+            await process.wait()
+    finally:
+        kill()
+        if process.returncode is None:
+            # A process that is blocked on a dead disk does not exit.
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_KILL_WAIT_S):
                     await process.wait()
+    if 0 < max_bytes < max(map(len, outputs)):
+        raise OSError(errno.EFBIG, f"it printed more than {max_bytes:,} bytes")
+    stdout, stderr = (data.decode(errors="replace") for data in outputs)
     return subprocess.CompletedProcess(command, process.returncode or 0, stdout, stderr)
 
 

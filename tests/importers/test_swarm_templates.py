@@ -214,3 +214,21 @@ def test_no_template_crashes_or_damages_a_placeholder(words):
     except UnconvertibleError:
         return
     assert MARK not in output.replace(f"{MARK}slot{MARK}", "")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{{range 100000}}x{{end}}",
+        "{{range 9000}}" + "x" * 1200 + "{{end}}",
+        "{{1}}" + "x" * (2 << 20),
+        *(
+            '{{$a := "<<"}}{{range 21}}{{$a = ' + call + "}}{{end}}"
+            for call in ("print $a $a", "println $a $a", 'printf "%s%s" $a $a', 'join "" $a $a')
+        ),
+    ],
+    ids=range(7),
+)
+def test_a_template_that_exceeds_a_limit_says_so(text):
+    with pytest.raises(UnconvertibleError, match="limited to 1 MiB"):
+        evaluate(text, {}, {})

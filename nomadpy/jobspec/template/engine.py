@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from gotpl import (
+    BudgetExceededError,
     ContextFunction,
     ExecutionBudget,
     RenderContext,
@@ -30,6 +31,7 @@ __all__ = [
     "BUILTIN_FUNCTIONS",
     "INVALID",
     "UNTYPED_NIL",
+    "BudgetExceededError",
     "ContextFunction",
     "ExecutionBudget",
     "RenderContext",

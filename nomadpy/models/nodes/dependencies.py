@@ -105,7 +105,7 @@ def parse_failures(attribute: str) -> tuple[DependencyFailure, ...]:
         return ()
     try:
         return msgspec.json.decode(attribute, type=tuple[DependencyFailure, ...])
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         unreadable = DependencyFailure(
             name="report",
             stage=FAILING,

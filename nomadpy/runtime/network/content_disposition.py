@@ -25,7 +25,10 @@ def parameter_of(disposition: str, name: str) -> str | None:
         values = [value for key, value in parameters if key.lower() == name]
         for value in values:
             if isinstance(value, tuple):
-                return collapse_rfc2231_value(value, errors="strict")
+                # Some of Python's codecs return lone surrogates.
+                return collapse_rfc2231_value(value, errors="strict").encode().decode()
     except UnicodeError as cause:
         raise ValueError(f"a name is not UTF-8: {disposition!a}") from cause
+    except TypeError as cause:
+        raise ValueError(f"a name has both numbered and plain parts: {disposition!a}") from cause
     return values[0] if values else None

@@ -38,7 +38,10 @@ from nomadpy.api_client.websocket import WebSocket
 from nomadpy.demo.client import ApiError
 from nomadpy.models.allocations.attach import COPY_IN, COPY_OUT
 from nomadpy.models.jobs.preview import preview_name
+from nomadpy.pki import join_token
+from nomadpy.pki.requests import Names, signing_request
 from nomadpy.runtime import libc
+from tests.server.cluster.trust.test_joining import KEY
 from tests.support import two_teams
 from tests.support.compose_site import App, Site, service
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
@@ -893,7 +896,14 @@ def test_a_files_digest_gives_another_team_no_hold_on_it(cluster, teams):
 
 @pytest.fixture
 def receiver():
-    """A web server outside the cluster, which records each POST as its path, headers and body."""
+    """A web server outside the cluster."""
+    with recording_server(LAN_HOST) as server:
+        yield server
+
+
+@contextlib.contextmanager
+def recording_server(address):
+    """Serve HTTP, and record each POST as its path, headers and body."""
     posts = []
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -907,10 +917,12 @@ def receiver():
             posts.append((self.path, self.headers, body))
             self.do_GET()
 
-    with http.server.ThreadingHTTPServer((LAN_HOST, 0), Handler) as server:
+    with http.server.ThreadingHTTPServer((address, 0), Handler) as server:
         threading.Thread(target=server.serve_forever).start()
-        yield SimpleNamespace(port=server.server_port, posts=posts)
-        server.shutdown()
+        try:
+            yield SimpleNamespace(port=server.server_port, posts=posts)
+        finally:
+            server.shutdown()
 
 
 def test_notices_go_only_to_a_teams_own_channel(cluster, teams, receiver):
@@ -1208,3 +1220,206 @@ def test_a_power_cut_discards_only_a_teams_own_writes(cluster, teams):
         wait(
             lambda path=path, team=team: [cluster.api.delete(path, namespace=team)], "its deletion"
         )
+
+
+WORKER = """
+import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(os.environ["NOMAD_NAMESPACE"].encode() + b"\\n")
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.do_GET()
+        self.wfile.write(self.headers["Nomad-Worker-Token"].encode())
+http.server.HTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+def warm_job(name, team, task, mode, **workers):
+    return job(
+        name,
+        group(task, Networks=[{"Mode": mode}] if mode else []),
+        kind="batch",
+        Namespace=team,
+        Constraints=[on_node("h1")],
+        ParameterizedJob={"Payload": "optional"},
+        RunPolicy={"Workers": workers},
+    )
+
+
+def worker_task():
+    return shell(f"exec {sys.executable} -S -c '{WORKER}'", Resources={"CPU": 20, "MemoryMB": 64})
+
+
+def test_warm_workers_serve_only_their_own_team(cluster, teams):
+    """Both teams' workers have the same job ID, node and port."""
+    allocs, tokens = {}, {}
+    for team in "ab":
+        spec = warm_job("warm", team, worker_task(), "bridge", Min=1, Port=8080)
+        teams[team]["deployer"].put("/v1/jobs", {"Job": spec})
+    for team in "ab":
+        own = teams[team]["deployer"]
+        run = finished(own, own.put("/v1/job/warm/runs", {}, namespace=team))
+        served_by, tokens[team] = run["Instances"][0]["Tasks"][0]["Stdout"].split()
+        assert served_by == team
+        allocs[team] = allocation(cluster, team, "warm%2Fworkers", "running")
+    assert tokens["a"] != tokens["b"]
+    for team, other in ("ab", "ba"):
+        strangers = teams[other].values()
+        assert statuses(strangers, "PUT", "/v1/job/warm/runs", {}, namespace=team) == {403}
+        assert statuses(strangers, "PUT", "/v1/job/warm/runs/cancel", namespace=team) == {403}
+        assert statuses(strangers, "DELETE", "/v1/job/warm%2Fworkers", namespace=team) == {403}
+        address = allocs[team]["NetworkStatus"]["Address"]
+        for caller in "ab":
+            network = f"/run/nomadpy/network/{allocs[caller]['ID']}/netns"
+            assert serves(network, address, 8080, team) == (caller == team)
+        # A job that looks like the derived one must not get runs.
+        copy = allocs[team]["Job"] | {"Namespace": other, "ID": "x/workers", "ParentID": "x"}
+        for workers in ({"Max": 1}, copy["RunPolicy"]["Workers"]):
+            with pytest.raises(Exception, match=r"require a batch job|is derived"):
+                teams[other]["deployer"].put(
+                    "/v1/jobs", {"Job": copy | {"RunPolicy": {"Workers": workers}}}
+                )
+    for team in "ab":
+        cluster.api.delete("/v1/job/warm", namespace=team, purge="true")
+
+
+def test_warm_workers_cannot_aim_their_node_at_a_program_on_the_host(cluster, teams):
+    """Team `b` may not use the host's network, on whose loopback address the program listens."""
+    own = teams["b"]["deployer"]
+    with contextlib.ExitStack() as stack:
+        with entered(cluster.hosts[0]):
+            program = stack.enter_context(recording_server("127.0.0.1"))
+        port = {"Label": "worker", "Value": program.port}
+        claiming = {"CPU": 20, "MemoryMB": 32, "Networks": [{"ReservedPorts": [port]}]}
+        offline = {"network_mode": "none"}
+        cases = {
+            "host": (shell("sleep 600"), "", "/"),
+            "bridge": (shell("sleep 600"), "bridge", "/"),
+            "none": (shell("sleep 600"), "none", "/"),
+            "path": (shell("sleep 600"), "bridge", f"@127.0.0.1:{program.port}/"),
+            "offline": (contained(IMAGE, "sleep 600", Config=offline), "", "/"),
+            "claim": (contained(IMAGE, "sleep 600", Config=offline, Resources=claiming), "", "/"),
+        }
+        accepted = []
+        for name, (task, mode, path) in cases.items():
+            settings = {"Port": program.port, "Path": path, "StartTimeout": SECOND}
+            spec = warm_job(f"aim-{name}", "b", task, mode, **settings)
+            reply = own.send("PUT", "/v1/jobs", {"Job": spec})
+            if reply.status == 200:
+                accepted.append(name)
+                stack.callback(own.delete, f"/v1/job/aim-{name}", namespace="b", purge="true")
+                own.put(f"/v1/job/aim-{name}/runs", {}, namespace="b")
+
+        def has_given_up(name):
+            stubs = own.get(f"/v1/job/aim-{name}%2Fworkers/allocations", namespace="b")
+            return any("did not respond" in events(stub) for stub in stubs if stub["TaskStates"])
+
+        wait(lambda: program.posts or all(map(has_given_up, accepted)), "the probes to fail")
+        assert program.posts == []
+        assert accepted == ["bridge", "none"]
+
+
+@pytest.fixture
+def limited(cluster):
+    """The deployer of a third team, whose quota has 100 MiB."""
+    limits = [{"Region": "global", "RegionLimit": {"MemoryMB": 100}}]
+    cluster.api.put("/v1/quota/small", {"Name": "small", "Limits": limits})
+    cluster.api.put("/v1/namespace/c", {"Name": "c", "Quota": "small"})
+    yield deployer_api(cluster, "c")
+    for stub in cluster.api.get("/v1/jobs", namespace="c"):
+        if not stub["ParentID"]:
+            cluster.api.delete(f"/v1/job/{stub['ID']}", namespace="c")
+    wait(lambda: not live_allocs(cluster.api, "c"), "the team's jobs to stop")
+
+
+def live_allocs(api, team):
+    stubs = api.get("/v1/allocations", namespace=team)
+    return [stub["ID"] for stub in stubs if stub["ClientStatus"] in ("pending", "running")]
+
+
+def wait_for_quota(api, job_id):
+    def is_blocked():
+        evaluations = api.get(f"/v1/job/{job_id}/evaluations", namespace="c")
+        return any(row["Status"] == "blocked" and row["QuotaLimitReached"] for row in evaluations)
+
+    wait(is_blocked, f"{job_id} to wait for its quota")
+
+
+def test_warm_workers_count_toward_the_quota(limited):
+    limited.put("/v1/jobs", {"Job": warm_job("warm", "c", worker_task(), "bridge", Min=3)})
+    wait_for_quota(limited, "warm%2Fworkers")
+    run = finished(limited, limited.put("/v1/job/warm/runs", {}, namespace="c"))
+    assert run["State"] == "succeeded"
+    assert len(live_allocs(limited, "c")) == 1
+
+
+def test_resizing_cannot_exceed_the_quota_or_free_memory_that_is_in_use(cluster, limited):
+    script = "dd if=/dev/zero of=/dev/shm/held bs=1M count=40; echo holding; sleep 600"
+
+    def deploy(name, memory_mb):
+        resources = {"CPU": 20, "MemoryMB": memory_mb, "Resize": "in-place"}
+        task = contained(IMAGE, script, Resources=resources)
+        spec = job(name, group(task, Networks=[{"Mode": "none"}]), Namespace="c")
+        limited.put("/v1/jobs", {"Job": spec | {"Constraints": [on_node("h1")]}})
+
+    def limit_mb():
+        docker = ["docker", "-H", cluster.site.node_docker.endpoint]
+        command = [*docker, "inspect", "--format={{.HostConfig.Memory}}", f"main-{alloc_id}"]
+        return int(subprocess.check_output(command)) >> 20
+
+    deploy("sized", 64)
+    alloc_id = allocation(cluster, "c", "sized", "running")["ID"]
+    logs = f"/v1/client/fs/cat/{alloc_id}?namespace=c&path=alloc/logs/main.stdout.0"
+    wait(lambda: limited.get(logs), "the task to hold its memory")
+    deploy("sized", 96)
+    wait(lambda: limit_mb() == 96, "the size that fits")
+
+    deploy("sized", 20)
+    path = f"/v1/allocation/{alloc_id}?namespace=c"
+    wait(lambda: "Waiting to resize" in events(limited.get(path)), "the resize to wait")
+    deploy("second", 64)
+    wait_for_quota(limited, "second")
+
+    deploy("sized", 128)
+    wait_for_quota(limited, "sized")
+    assert (live_allocs(limited, "c"), limit_mb()) == ([alloc_id], 96)
+
+
+def test_a_pool_token_belongs_to_operators_and_admits_only_clients_of_its_pool(cluster, teams):
+    cluster.api.put("/v1/node/pools", {"Name": "spot"})
+    created = cluster.api.put("/v1/cluster/join-token", {"NodePool": "spot"})
+    token, path = join_token.decode(created["Token"]), "/v1/cluster/join-token"
+    rules = 'node_pool "*" { policy = "write" }\nnode { policy = "write" }'
+    cluster.api.put("/v1/acl/policy/pools", {"Name": "pools", "Rules": rules})
+    owner = cluster.api.put("/v1/acl/token", {"Type": "client", "Policies": ["pools"]})
+    others = map(cluster.hosts[0].api, (owner["SecretID"], created["Token"], token.secret.hex()))
+    callers = [*teams["a"].values(), *others]
+    for method, route, body in (
+        ("PUT", path, {"NodePool": "spot"}),
+        ("GET", f"{path}s", None),
+        ("GET", "/v1/cluster/join-history", None),
+        ("DELETE", f"{path}/{token.id}", None),
+    ):
+        assert statuses(callers, method, route, body, namespace="a") == {403}
+
+    def join(api, **fields):
+        body = {
+            "ID": token.id,
+            "Secret": token.secret.hex(),
+            "SigningRequest": signing_request(KEY, Names()).decode(),
+            "Role": "client",
+            "NodeName": "spot-1",
+            "NodePool": "spot",
+        }
+        return api.send("PUT", "/v1/cluster/join", body | fields).status
+
+    anonymous, deployer = cluster.hosts[0].api(""), teams["a"]["deployer"]
+    assert join(deployer, Secret=deployer.token) == 403
+    for fields in ({"Role": "server"}, {"NodePool": "default"}, {"NodePool": ""}):
+        assert join(anonymous, **fields) == 403
+    assert join(anonymous) == 200
+    cluster.api.delete(f"{path}/{token.id}")
+    assert join(anonymous) == 403

@@ -42,6 +42,11 @@ async def test_a_command_can_print_any_kind_of_address():
     assert found == ["10.0.0.1", "s.example:5647", "::1", "[2001:db8::1]:1"]
 
 
+async def test_a_command_can_print_a_file_that_was_saved_on_windows(tmp_path):
+    (path := tmp_path / "servers").write_text("10.0.0.1 \r\n10.0.0.2\r\n", "utf-8-sig")
+    assert await look_up(f"exec=cat {path}") == ["10.0.0.1", "10.0.0.2"]
+
+
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
@@ -51,6 +56,8 @@ async def test_a_command_can_print_any_kind_of_address():
         ("echo password=hunter2", "only addresses"),
         ("echo hunter2:99999", "only addresses"),
         ("sh -c 'sleep 60' hunter2", "timed out"),
+        ("head -c 10M /dev/zero", "more than 1,048,576 bytes"),
+        ("sh -c 'head -c 10M /dev/zero >&2; exec tail -f /dev/null'", "more than 1,048,576 bytes"),
         ("echo 'hunter2", "unclosed quote"),
         ("", "requires a command"),
     ],

@@ -2,6 +2,7 @@
 
 import ssl
 import struct
+import time
 
 import h2.config
 import h2.connection
@@ -152,3 +153,11 @@ def test_any_bytes_get_a_short_printable_name(opening, is_mysql, chunks):
         protocol.is_reply(chunk)
         assert label.isprintable()
         assert len(label) <= 80
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("start", [b"GET /", b"GET http://"])
+def test_a_request_line_without_an_end_is_not_searched_for_long(start):
+    started_s = time.process_time()
+    assert protocols.from_request(start + b"a" * 65_000).name == "TCP"
+    assert time.process_time() - started_s < 0.5

@@ -21,6 +21,8 @@ _BUDGET = engine.ExecutionBudget(
 _PLAIN_FORMAT = re.compile(r"(?:[^%]|%[sv%])*+")
 _HUGE_WIDTH = re.compile(r"%[-+# .\d\[\]]{0,20}(\d{4}|\*)")
 _INVALID = "it is not a valid Swarm template"
+_TOO_LARGE = "a template is limited to 1 MiB of text, and 10,000 iterations or function calls"
+_MAX_WIDTH = 1000
 _INSPECTS = "a template can print the values of a task or node, but cannot compare or change them"
 
 
@@ -35,13 +37,16 @@ def evaluate(
 
     functions: those that Swarm adds for this kind of field.
     """
-    known = {**_FUNCTIONS, **functions}
+    _check_size(len(text))
+    known = _with_size_limit({**_FUNCTIONS, **functions})
     policy = engine.SandboxPolicy(
         allow_functions=known, max_template_chars=limits.MAX_SOURCE, default_budget=_BUDGET
     )
     try:
         template = engine.Template(text, functions=known, sandbox=policy, missing_key="error")
         output: str = template.render(context)
+    except engine.BudgetExceededError:
+        raise UnconvertibleError(_TOO_LARGE) from None
     except (engine.TemplateError, inputs.TemplateError, ValueError, RecursionError) as error:
         cause = error.__cause__
         raise (
@@ -52,6 +57,29 @@ def evaluate(
     if len(parts) % 2 == 0 or not set(parts[1::2]) <= _placeholder_names(context):
         raise UnconvertibleError("its output contains a null character")
     return output
+
+
+def _check_size(characters: int) -> None:
+    if characters > limits.MAX_SOURCE:
+        raise UnconvertibleError(_TOO_LARGE)
+
+
+def _with_size_limit(functions: Mapping[str, Callable[..., Any]]) -> dict[str, Callable[..., Any]]:
+    """Limit the text that one evaluation's functions return. The engine counts only output, and variables can hold more."""
+    total = 0
+
+    def limited(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*values: Any) -> Any:
+            nonlocal total
+            _check_size(sum(len(str(value)) for value in values))
+            result = function(*values)
+            total += len(result) if isinstance(result, str) else 0
+            _check_size(total)
+            return result
+
+        return call
+
+    return {name: limited(function) for name, function in functions.items()}
 
 
 def _placeholder_names(value: object) -> set[str]:
@@ -79,13 +107,16 @@ def _index(container: Any, *keys: Any) -> Any:
 
 def _printf(layout: str, *values: Any) -> str:
     if _HUGE_WIDTH.search(layout):
-        raise UnconvertibleError("a printf width must be below 1000")
+        raise UnconvertibleError(f"a printf width must be below {_MAX_WIDTH}")
+    longest = max((len(str(value)) for value in values), default=0)
+    _check_size(layout.count("%") * max(longest, _MAX_WIDTH))
     if _PLAIN_FORMAT.fullmatch(layout):
         return builtins.printf(layout, *values)
     return str(_on_known_values(builtins.printf)(layout, *values))
 
 
 def _join(separator: str, *parts: str) -> str:
+    _check_size(len(separator) * len(parts))
     return separator.join(parts)
 
 
@@ -111,6 +142,8 @@ _INSPECTING: dict[str, Callable[..., Any]] = {
 }
 _FUNCTIONS = {
     **{name: _on_known_values(function) for name, function in _INSPECTING.items()},
+    "print": builtins.print_values,
     "printf": _printf,
+    "println": builtins.print_line,
     "join": _join,
 }
