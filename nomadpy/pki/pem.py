@@ -33,6 +33,12 @@ def plain_pem(data: bytes) -> bytes:
     return b"".join(b"\n".join([begin, *_lines(body), end, b""]) for begin, body, end in blocks)
 
 
+def certificates_in(data: bytes) -> list[bytes]:
+    """Return only the certificate blocks, because a file can hold their key too."""
+    blocks = (match[0] + b"\n" for match in _BLOCK.finditer(plain_pem(data)))
+    return [block for block in blocks if block.partition(b"\n")[0].endswith(b" CERTIFICATE-----")]
+
+
 def _lines(body: bytes) -> list[bytes]:
     if b":" in body:
         # A legacy encrypted key has headers, followed by an empty line.

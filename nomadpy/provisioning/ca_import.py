@@ -8,6 +8,7 @@ from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.pki.certificate_authority import load_ca
 from nomadpy.pki.issuing import read_pem
+from nomadpy.pki.pem import certificates_in
 from nomadpy.runtime.errors import ConfigError
 
 
@@ -17,7 +18,9 @@ def import_ca(settings: Settings, certificate_file: Path, key_file: Path) -> Non
     The connection trusts only this CA, because the cluster could never replace one that did not sign its agents.
     """
     try:
-        certificate, key = read_pem(certificate_file), read_pem(key_file)
+        certificates = certificates_in(read_pem(certificate_file))
+        certificate = b"".join(certificates)
+        key = read_pem(key_file)
         load_ca(certificate, key)
     except ConfigError as error:
         raise CliError(f"Cannot import the CA: {error.message}") from error
@@ -26,7 +29,7 @@ def import_ca(settings: Settings, certificate_file: Path, key_file: Path) -> Non
             "The CA's key can be sent only over TLS. Set NOMAD_ADDR to an https:// address."
         )
     pinned = settings._replace(
-        ca_cert=str(certificate_file), ca_path="", ca_pem="", skip_verify=False
+        ca_cert="", ca_path="", ca_pem=certificates[0].decode(), skip_verify=False
     )
     body = {"Certificate": certificate.decode(), "Key": key.decode()}
     Client(pinned).put("/v1/cluster/authority", body, doing="importing the CA")

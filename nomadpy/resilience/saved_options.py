@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.hcl.text_files import read_text
 from nomadpy.importers.source import Field
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.building.sources import Sources
@@ -28,10 +29,13 @@ _SWITCHES = ("explore", "preview", "with-kills")
 def read_saved_options(path: str, given: Mapping[str, object]) -> dict[str, object]:
     """Return the file's values for the flags that were not `given`. Raises CliError."""
     try:
-        root, *others = Sources(paths=[path]).inputs().parse(path)
+        inputs = Sources(paths=[path]).inputs()
+        root, *others = inputs.parse(path)
         if others:
             raise CliError(f"{path} must have a single YAML document")
         saved = {name: _value(name, field) for name, field in root.entries().items()}
+        if "replay" in saved:
+            _check_replays(root["replay"], read_text(inputs.load(path)).split("\n"))
     except NomadError as error:
         raise CliError(error.message) from error
     replaced = set(given) if SELECTION.isdisjoint(given) else {*given, *SELECTION}
@@ -52,6 +56,14 @@ def _value(name: str, field: Field) -> object:
         return field.integer()
     known = ", ".join(sorted((*_LISTS, *_TEXTS, *_SWITCHES, "seed")))
     raise field.error(f"is not an option of this file. The options are: {known}")
+
+
+def _check_replays(replays: Field, lines: list[str]) -> None:
+    """Without quotes, the number in `COMMIT #2` is a comment, and the replay would fail the first such call instead."""
+    for replay in replays.each():
+        line = "".join(lines[replay.line - 1 : replay.line])
+        if re.match(r"\s+#[0-9]+(\s|$)", line.partition(replay.text())[2]):
+            raise replay.error("contains #, so it must be in quotes")
 
 
 def _text(field: Field) -> str:

@@ -247,6 +247,13 @@ def test_an_http_route_becomes_routes():
     assert (exact.exact_paths, exact.paths or None, result.missing) == (["/x"], None, [])
 
 
+def test_an_http_route_cannot_multiply_into_countless_routes():
+    hosts = [f"h{number}.example.org" for number in range(50)]
+    route = http_route(*(matching(f"/p{number}") for number in range(50)), hostnames=hosts)
+    with pytest.raises(InvalidRequestError, match="more than 2048 host names times matches"):
+        k8s(route, service("web"), pod("web"))
+
+
 def test_a_route_takes_its_host_name_and_protocol_from_its_gateway():
     listeners = [{"name": "a", "protocol": "HTTPS", "hostname": "b.example.org"}]
     gateway = obj("Gateway", "public", spec={"listeners": listeners})

@@ -45,6 +45,13 @@ def test_an_invalid_exception_is_rejected(entry):
         new_sandbox([entry], SeededEntropy("1"))
 
 
+def test_a_saved_replay_keeps_its_number_and_can_have_a_comment(tmp_path):
+    path = tmp_path / "saved.yaml"
+    path.write_text("replay:\n- 'drop=web/db COMMIT #2' #17\n- kill=web/db COMMIT # see #17\n")
+    replays = read_saved_options(str(path), {})["replay"]
+    assert replays == ["drop=web/db COMMIT #2", "kill=web/db COMMIT"]
+
+
 def test_flags_replace_saved_options(tmp_path, monkeypatch):
     monkeypatch.setenv("KEY", "secret")
     path = tmp_path / "saved.yaml"
@@ -60,6 +67,7 @@ def test_flags_replace_saved_options(tmp_path, monkeypatch):
         ("'yes': true", "is not an option"),
         ("preview:", "is missing"),
         ("require:\n- kill: errors = 0", "must be in quotes"),
+        ("replay:\n- drop=web/db COMMIT #2", "must be in quotes"),
         ("cookie: a=${NO_SUCH_VARIABLE}", "needs the environment variable"),
         ("- /a", "must be a map"),
     ],

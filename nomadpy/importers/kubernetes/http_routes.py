@@ -18,6 +18,8 @@ _HEADER_FILTERS = {
     "ResponseHeaderModifier": ("responseHeaderModifier", "response_headers"),
 }
 _PATH_TYPES = {"PathPrefix": "Prefix", "Exact": "Exact"}
+_MAX_ROUTES = 16 * 128
+"""The Gateway API allows an HTTPRoute this many host names times matches."""
 
 
 class _UnsupportedError(Exception):
@@ -28,6 +30,8 @@ def add_http_route(objects: Objects, route: Field, targets: Targets) -> list[Blo
     """Add a route for each match, and return the blocked ones. targets: the workloads in its namespace."""
     spec = route["spec"]
     hosts = _hosts(objects, route)
+    if len(hosts) * sum(len(_matches(rule)) for rule in spec["rules"]) > _MAX_ROUTES:
+        raise route.error(f"has more than {_MAX_ROUTES} host names times matches; split it up")
     protection = _unknown_protection(objects, route)
     if not hosts:
         route.skip("a route needs a host name; set hostnames")

@@ -23,6 +23,7 @@ from nomadpy.pki.certificate_authority import load_ca
 from nomadpy.pki.identity import sign_introduction
 from nomadpy.pki.issuing import certify
 from nomadpy.pki.join_token import SECRET_BYTES, JoinText, encode, secret_hash
+from nomadpy.pki.pem import certificates_in
 from nomadpy.pki.roles import Identity
 from nomadpy.pki.rotation import unexpired
 from nomadpy.rpc.dispatch import CallContext
@@ -100,7 +101,8 @@ class Joining:
     async def set_authority(self, _: CallContext, request: joining.AuthorityWrite) -> Answer:
         """Store the CA that signed this cluster's certificates, along with its key."""
         core = self._core
-        certificate = request.authority.certificate.encode()
+        # Anyone can read what is stored as the certificate.
+        certificate = b"".join(certificates_in(request.authority.certificate.encode()))
         key = request.authority.key.encode()
         try:
             load_ca(certificate, key)

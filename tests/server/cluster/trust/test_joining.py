@@ -211,3 +211,14 @@ async def test_invalid_token_options_are_rejected(fields: dict[str, Any]) -> Non
         await bootstrap_ca(world)
         with pytest.raises(InvalidRequestError, match="must be"):
             await token(world, **fields)
+
+
+async def test_a_key_that_is_sent_along_with_the_ca_certificate_is_not_published() -> None:
+    async with running() as world:
+        certificate, key = create_ca(now_ns=world.leader.server.core.clock.now_ns())
+        combined = (key + certificate).decode()
+        ca = AuthorityRequest(certificate=combined, key=combined)
+        await world.call(joining.SET_AUTHORITY, AuthorityWrite(authority=ca))
+        published = await world.get(joining.AUTHORITY)
+        assert "PRIVATE KEY" not in str(published)
+        assert published["Certificate"] == certificate.decode()

@@ -7,19 +7,20 @@ import pytest
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands
-from nomadpy.models.calls import NodeRegister, Write
+from nomadpy.models.calls import AllocsGetRequest, NodeRegister, SignIdentitiesRequest, Write
+from nomadpy.models.calls.runs import WorkerPoll
 from nomadpy.models.cluster.joining import POOL_TOKENS_FORMAT, Renewal
 from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.pki.join_token import decode, encode
 from nomadpy.pki.requests import Names, signing_request
 from nomadpy.pki.tls import identity_of
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.methods import joining, nodes
-from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
+from nomadpy.rpc.methods import allocs, joining, nodes, workers
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.state.tables import joining as table
 from tests.server.cluster.trust.test_joining import KEY, bootstrap_ca, joined, token
 from tests.support.server.alert_world import advance_clocks
-from tests.support.server.server_world import running
+from tests.support.server.server_world import job, running
 
 DAY_S = 86_400
 
@@ -96,6 +97,23 @@ async def test_a_certificate_is_confined_to_its_pool_on_every_server_and_after_a
             request = NodeRegister(node=replace(node, node_pool="spot"))
             await dispatch(nodes.REGISTER, request, context)
         assert world.state.node(node.id).node_pool == "spot"
+
+
+async def test_a_node_gets_no_allocation_identity_or_variable_of_another_pool():
+    async with running() as world:
+        await pool_token(world)
+        inside, outside = await world.node("n0"), await world.node("n1", node_pool="spot")
+        await world.register(job())
+        (alloc,) = await world.until(inside.allocs)
+        own = {"node_id": outside.id, "secret_id": outside.node.secret_id}
+        reply = await world.call(allocs.GET_MANY, AllocsGetRequest(**own, ids=[alloc.id]))
+        assert reply.allocs == []
+        for caller in (own, own | {"node_id": inside.id}):
+            request = SignIdentitiesRequest(**caller, alloc_id=alloc.id, task="task")
+            with pytest.raises((NotFoundError, PermissionDeniedError)):
+                await world.call(allocs.SIGN_IDENTITIES, request)
+            with pytest.raises((NotFoundError, PermissionDeniedError)):
+                await world.call(workers.POLL, WorkerPoll(**caller, alloc_id=alloc.id))
 
 
 async def test_the_history_keeps_the_latest_uses(monkeypatch):
