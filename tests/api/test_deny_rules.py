@@ -169,6 +169,12 @@ async def check_runs(trial: Trial) -> None:
             names_run = any(f"{{{name}}}" in row.path + row.query for name in names)
             if names_run and row.needs != OPEN and row.path not in SUMMARIES:
                 await trial.expect_denied("runs", row, **names)
+        await trial.expect_denied(
+            "runs", Row("GET", f"/v1/faults/addresses/{job_id.replace('/', '%2F')}", "")
+        )
+        for path in ("/v1/faults/check", "/v1/faults"):
+            kill = {"Fault": "kill", "Job": job_id}
+            await trial.expect_denied("runs", Row("PUT", path, "", body=kill))
     await check_lists(trial, hidden)
     for row in ROWS:
         if row.path.endswith(STARTS_OR_READS_RUNS):

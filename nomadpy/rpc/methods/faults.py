@@ -10,7 +10,7 @@ from nomadpy.models.calls.service_faults import (
     ServiceFaultWrite,
 )
 from nomadpy.models.envelope import Answer
-from nomadpy.rpc.authorization import exec_in_alloc, in_listed_namespaces
+from nomadpy.rpc.authorization import exec_in_alloc, in_listed_namespaces, of_named_job
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, on_node, read, stream_on_node, write
 
 FAULT = Method(
@@ -66,7 +66,7 @@ READ_SERVICE = Method(
     slow=True,
 )
 LIST_SERVICES = read("Faults.List", "namespace:read-job", authorize=in_listed_namespaces)
-ADDRESSES = read("Faults.Addresses", "namespace:read-job")
+ADDRESSES = read("Faults.Addresses", "namespace:read-job", authorize=of_named_job)
 # A relay reveals what the tasks send, as a shell in them would.
 RELAY = stream_on_node(
     "ClientFaults.Relay", calls.ExecStart, "namespace:alloc-exec", authorize=exec_in_alloc

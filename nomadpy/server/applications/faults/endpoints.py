@@ -19,6 +19,7 @@ from nomadpy.models.faults import (
     NodeFault,
     StoredFault,
 )
+from nomadpy.rpc import denials
 from nomadpy.rpc.authorization import namespace_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults as methods
@@ -53,12 +54,12 @@ class FaultEndpoints:
         services.router.register(methods.NODE_POLICY, self.node_policy)
         services.router.register(methods.ANNOUNCE, self.announce)
 
-    async def start(self, _: CallContext, request: ServiceFaultWrite) -> Answer:
+    async def start(self, context: CallContext, request: ServiceFaultWrite) -> Answer:
         """Inject a fault. Its ID derives from the request's, so that a retry does not inject it again."""
         namespace = namespace_of(request)
         key = (namespace, digest(namespace, request.options.request_id))
         if (await self._current_state()).rows(SERVICE_FAULTS).get(key) is None:
-            fault = await self._keeper.begin(self._new_fault(request, key[1]))
+            fault = await self._keeper.begin(self._new_fault(context, request, key[1]))
         else:
             fault = await self._keeper.repeat(key)
         log.warning(
@@ -66,9 +67,9 @@ class FaultEndpoints:
         )
         return written(fault, self._core.snapshot().index)
 
-    async def check(self, _: CallContext, request: ServiceFaultWrite) -> Answer:
+    async def check(self, context: CallContext, request: ServiceFaultWrite) -> Answer:
         """Validate a fault without injecting it."""
-        await self._keeper.check(self._new_fault(request, ""))
+        await self._keeper.check(self._new_fault(context, request, ""))
         return done()
 
     async def read(self, _: CallContext, request: calls.Read) -> Answer:
@@ -139,9 +140,15 @@ class FaultEndpoints:
         await raft.wait_applied(await raft.read_index(), timeout_s=5)
         return self._core.snapshot()
 
-    def _new_fault(self, request: ServiceFaultWrite, fault_id: str) -> StoredFault:
+    def _new_fault(
+        self, context: CallContext, request: ServiceFaultWrite, fault_id: str
+    ) -> StoredFault:
         require_format("a fault on a service", SERVICE_FAULTS_FORMAT, self._core.log_format())
-        row = new_fault(self._core.snapshot(), namespace_of(request), request.spec, fault_id)
+        state, namespace = self._core.snapshot(), namespace_of(request)
+        row = new_fault(state, namespace, request.spec, fault_id)
+        for job_id in sorted(row.status.injected_jobs):
+            name = denials.runs_rule_name(state.job(namespace, job_id))
+            denials.reject_denied_runs(context.principal.rights, namespace, name)
         if row.is_targeted:
             require_format("this fault", TARGETED_FAULTS_FORMAT, self._core.log_format())
         elif row.is_extended:
