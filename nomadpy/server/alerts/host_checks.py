@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S, HostFinding
@@ -28,8 +29,10 @@ def responds(node: Node) -> bool:
 def lost_nodes(facts: Facts) -> Results:
     """A node is expected to go away after a drain, when it leaves, or when its host is reinstalled."""
     present = {(node.name, node.http_addr) for node in facts.state.nodes() if responds(node)}
+    name_counts = Counter(node.name for node in facts.state.nodes())
     for node in facts.state.nodes():
-        if (node.name, node.http_addr) in present:
+        # A machine that took over the name and address of one that left does not have its data.
+        if (node.name, node.http_addr) in present and not has_left(node):
             continue
         condition = Condition("node-lost", f"host/{node.name}", object_id=node.id)
         if has_left(node) and (volumes := written_static_volumes(facts.state, node)):
@@ -44,7 +47,8 @@ def lost_nodes(facts: Facts) -> Results:
         if node.status == "initializing":
             yield condition.unknown()
             continue
-        next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there. {_replace(node.name)}"
+        operand = node.name if name_counts[node.name] == 1 else node.id[:8]
+        next_step = f"{_CHECK_HOST} `nomadpy node status {node.id[:8]}` shows what ran there. {_replace(operand)}"
         if any(certificate.jobs for certificate in values(facts.state.rows(WEB_CERTIFICATES))):
             next_step += " If your sites' DNS records list it, remove its address until it is back."
         problem = condition.problem(

@@ -147,11 +147,14 @@ def stranded_volume(snapshot: Snapshot, job: Job | None, evaluation: Evaluation,
         nodes = [
             snapshot.node(v.node_id) for v in snapshot.host_volumes(job.namespace) if v.name == name
         ]
-        dead = [node.name for node in nodes if node and node.status in ("down", "disconnected")]
+        dead = [node for node in nodes if node and node.status in ("down", "disconnected")]
         if dead and len(dead) == len(nodes):
+            host = dead[0]
+            is_name_shared = sum(node.name == host.name for node in snapshot.nodes()) > 1
+            operand = host.id[:8] if is_name_shared else shlex.quote(host.name)
             return (
-                f'its volume "{name}" is on {dead[0]}, which is down; start that host, '
-                f"or run `nomadpy cluster replace {shlex.quote(dead[0])} USER@NEW`"
+                f'its volume "{name}" is on {host.name}, which is down; start that host, '
+                f"or run `nomadpy cluster replace {operand} USER@NEW`"
             )
     return ""
 

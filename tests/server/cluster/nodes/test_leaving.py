@@ -86,6 +86,23 @@ async def test_a_node_that_left_with_a_written_static_volume_is_reported():
         await asyncio.sleep(FORGOTTEN_S)
         (alert,) = alerts(world, "node-lost")
         assert alert.cause.endswith("static host volumes: data")
+        # A cloud reuses names and addresses, but not disks.
+        await (await world.node("n9")).register(name=node.node.name, http_addr=node.node.http_addr)
+        await asyncio.sleep(FORGOTTEN_S)
+        assert alerts(world, "node-lost") == [alert]
+
+
+async def test_the_advice_to_replace_a_node_has_its_id_if_another_has_its_name():
+    async with storage() as site:
+        await site.create()
+        world, (owner,) = site.world, [host.node for host in site.nodes if host.reported]
+        await (await world.node("n9")).register(name=owner.node.name, http_addr="new:4646")
+        await owner.heartbeat("down")
+        await world.register(job(group={"Volumes": {"data": {"Type": "host", "Source": "data"}}}))
+        await asyncio.sleep(120)
+        advice = f"cluster replace {owner.id[:8]} USER@NEW"
+        assert advice in alerts(world, "node-lost")[0].next_step
+        assert advice in alerts(world, "job-unhealthy")[0].cause
 
 
 async def test_an_agent_that_is_being_upgraded_leaves_only_if_its_host_shuts_down():
