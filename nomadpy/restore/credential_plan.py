@@ -11,6 +11,7 @@ import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import private_directory
+from nomadpy.api_client.monitoring.ca_rotation import template_advice
 from nomadpy.models.cluster.backups import ClusterBackupPolicy
 from nomadpy.restore.journal import timestamp
 from nomadpy.runtime.atomic_file import replace_file
@@ -38,6 +39,7 @@ class RotationJournal(msgspec.Struct, kw_only=True):
     """A rotation's progress. It holds no secrets, and stays on this machine, because the thief could edit one in the cluster.
 
     former_keys_id: that of the backup keys at the start. left: what a step could not do itself.
+    token_pools: the node pools whose join tokens it deletes.
     """
 
     start_ns: int
@@ -46,6 +48,7 @@ class RotationJournal(msgspec.Struct, kw_only=True):
     recovery_path: str = ""
     done: list[Step] = []
     deleted_tokens: list[str] = []
+    token_pools: list[str] = []
     bucket_key_id: str = ""
     left: dict[Step, list[str]] = {}
 
@@ -72,6 +75,11 @@ class CredentialPlan(NamedTuple):
             lines.append(STEPS[step])
             if step == "tokens":
                 lines += [one_line(f"  {name}") for name in self.tokens]
+            elif step == "ca":
+                lines += [
+                    one_line(f'  The launch templates of node pool "{pool}" will need a new token')
+                    for pool in journal.token_pools
+                ]
             elif step == "backup-keys":
                 lines.append(f"  Write the new recovery file {journal.recovery_path}")
                 lines.append(
@@ -96,6 +104,7 @@ def starting_point(
         former_keys_id=policy.keys_id,
         recovery_path=saved.recovery_path if saved else "",
         deleted_tokens=saved.deleted_tokens if saved else [],
+        token_pools=saved.token_pools if saved else [],
     )
 
 
@@ -114,6 +123,7 @@ def left_to_a_person(journal: RotationJournal) -> Iterator[str]:
     yield "Remove the lost SSH key from every host, and end the logins at your providers, unless you already have."
     for step in STEPS:
         yield from journal.left.get(step, ())
+    yield from (one_line(template_advice(pool)) for pool in journal.token_pools)
     if journal.recovery_path:
         yield (
             f"Move {journal.recovery_path} off this machine, such as into a password manager, and replace every "

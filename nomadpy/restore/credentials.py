@@ -68,6 +68,9 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
             )
         self._file = JournalFile(overview.cluster_id)
         journal = starting_point(self._file.read(), overview.policy, SystemClock.now_ns())
+        if "ca" not in journal.done:
+            pools = ca_rotation.pools_with_tokens(self.client)
+            journal.token_pools = sorted({*journal.token_pools, *pools})
         self._storage = None
         if overview.policy.url:
             key_rotation.require_finalized(self.client)
@@ -197,6 +200,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
             status = self._rotate_ca()
         except ApiError as error:
             if error.code == 404 or (error.code == 409 and force):
+                self._delete_join_tokens()
                 return [
                     one_line(f"Replace the CA, whose key may be in a backup: {error.body.strip()}.")
                 ]
@@ -210,6 +214,13 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
             )
             for name in names
         ]
+
+    def _delete_join_tokens(self) -> None:
+        for token in self.client.get(ca_rotation.JOIN_TOKENS, doing="listing join tokens") or []:
+            with ignoring_status(404):  # It has just expired.
+                self.client.delete(
+                    f"/v1/cluster/join-token/{token['ID']}", doing="deleting a join token"
+                )
 
     def _rotate_ca(self) -> dict[str, Any]:
         status = ca_rotation.start(self.client, force=self.options.force)

@@ -289,3 +289,13 @@ def test_setups_firewall_rules_for_a_departed_host_are_removed(hosts, cluster, c
     hosts.hosts["h3"].is_on = command.startswith("remove")
     assert "Removed the firewall rules for 192.0.2.3" in cluster(command)
     assert hosts.hosts["h1"].files["rules"] == kept
+
+
+def test_revoking_a_node_removes_setups_firewall_rules_for_it(hosts, dead, capsys):
+    hosts.hosts["h1"].files["rules"] = [
+        ["tcp", 20000, 32000, "192.0.2.3", ["delete 192.0.2.3 20000"]]
+    ]
+    status, out, err = run(capsys, "node", "revoke", "-json", dead.node_id)
+    assert (status, hosts.hosts["h1"].files["rules"]) == (0, []), err
+    assert "Removed the firewall rules for 192.0.2.3" in err
+    assert json.loads(out)["Revoked"]

@@ -123,6 +123,15 @@ def test_a_ca_that_cannot_be_rotated_is_left_to_a_person(monkeypatch, tmp_path):
     with pytest.raises(CliError, match="add -force"):
         rotate()
     assert "Replace the CA, whose key may be in a backup: it is federated" in rotate(force=True)
+    assert cluster.join_tokens == []
+
+
+def test_pool_tokens_are_named_in_the_plan_and_after_a_resumed_rotation(monkeypatch, tmp_path):
+    cluster = ScriptedCredentials(monkeypatch, tmp_path)
+    with CredentialRotation(resolve_settings({}), CredentialOptions()) as rotation:
+        assert 'launch templates of node pool "workers"' in str(rotation.plan().describe())
+    interrupt(cluster, lambda step: "ca-rotation" in step)
+    assert "cluster token create -pool workers" in rotate()
 
 
 @pytest.mark.parametrize(

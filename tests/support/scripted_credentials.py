@@ -28,6 +28,7 @@ class ScriptedCredentials(ScriptedHosts):
             url="s3://bucket/a", access_key_id="lost", secret_access_key="lost-secret"
         )
         self.recovery = RecoveryFile(cluster_id="c", storage=storage, keys=LOST_KEYS)
+        self.join_tokens = [{"ID": "j1", "NodePool": "workers"}, {"ID": "j2"}]
         self.acl_tokens = [self._token(name, name) for name in ("token", "thief", "ci")]
         self.ca, self.ca_phase, self.root_keys, self.site_key = "ca", "", [0], "site"
         self.is_enabled, self.is_lost_key_revoked = True, False
@@ -90,6 +91,7 @@ class ScriptedCredentials(ScriptedHosts):
             "/v1/backup": {"ClusterID": "c", "Policy": policy},
             "/v1/backup/recovery-file": self.recovery,
             "/v1/cluster/ca-rotation": {"Phase": "", "LeftBehind": []},
+            "/v1/cluster/join-tokens": self.join_tokens,
             "/v1/ingress/certificates": [certificate],
             "/v1/operator/keyring/keys": [
                 {"KeyID": str(n), "CreateIndex": n} for n in self.root_keys
@@ -104,7 +106,10 @@ class ScriptedCredentials(ScriptedHosts):
                 return self.acl_tokens[-1]
             case ["acl", "token", accessor]:
                 self.acl_tokens = [row for row in self.acl_tokens if row["AccessorID"] != accessor]
+            case ["cluster", "join-token", token_id]:
+                self.join_tokens = [row for row in self.join_tokens if row["ID"] != token_id]
             case ["cluster", "ca-rotation"]:
+                self.join_tokens = []
                 self.ca_phase = self.ca_phase or f"ca-{number}"
                 return {"Phase": "trust", "Waiting": []}
             case ["operator", "keyring", "rotate"]:

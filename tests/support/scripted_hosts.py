@@ -439,7 +439,7 @@ class ScriptedHosts:
                 self.retired_servers.update(body["ServerIDs"])
             case ["cluster", "revoke"]:
                 self._revoke(by_id[body["Node"]])
-                return {"Warnings": []}
+                return {"Revoked": [{"Kind": "client", "ID": body["Node"]}], "Warnings": []}
             case ["operator", "raft", "transfer-leadership"]:
                 self.leader = by_id[query["id"]]
             case ["node", node_id, "drain"]:

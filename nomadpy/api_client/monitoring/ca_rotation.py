@@ -13,6 +13,7 @@ from nomadpy.api_client.errors import CliError
 Row = dict[str, Any]
 
 ROTATION = "/v1/cluster/ca-rotation"
+JOIN_TOKENS = "/v1/cluster/join-tokens"
 POLL_S = 0.5
 MAX_FAILED_POLLS = 120
 NAMED_AGENTS = 5
@@ -22,6 +23,20 @@ PHASES = {
     "retire": "Step 3 of 3: retiring the old CA",
 }
 CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n?", re.DOTALL)
+
+
+def pools_with_tokens(client: Client) -> list[str]:
+    """Return the node pools that have a join token, which is usually in a launch template. A rotation deletes it."""
+    tokens = client.get(JOIN_TOKENS, doing="listing join tokens") or []
+    return sorted({token["NodePool"] for token in tokens if token.get("NodePool")})
+
+
+def template_advice(pool: str) -> str:
+    """Return what to do once a pool's join tokens are deleted."""
+    return (
+        f'New machines cannot join node pool "{pool}" until its launch templates have a new token. '
+        f"Create one after the rotation: nomadpy cluster token create -pool {pool}"
+    )
 
 
 def start(client: Client, *, force: bool) -> Row:

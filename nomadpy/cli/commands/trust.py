@@ -19,7 +19,8 @@ Row = dict[str, Any]
 @command(
     "node revoke [options] <node>",
     "Permanently lock a client or server out of the cluster, by name or ID.\n"
-    "Its connections are closed, its certificates are rejected, and its allocations are rescheduled.",
+    "Its connections are closed, its certificates are rejected, and its allocations are rescheduled. "
+    "Firewall rules that setup added for it are removed from the hosts for which this machine has an SSH login.",
     flags=(Flag("force", "If other nodes share its certificate, revoke them too."), JSON),
     operands=(1, 1),
 )
@@ -27,7 +28,23 @@ def revoke_node(call: Call) -> int:
     """Revoke an agent."""
     if not call.operand().strip():
         raise UsageError("Specify the name or ID of a client or server")
-    return _revoke(call, {"Node": call.operand(), "Force": call.options.on("force")})
+    from nomadpy.provisioning import inventory
+    from nomadpy.provisioning.progress import Progress
+    from nomadpy.provisioning.remote.former_addresses import close_firewalls
+    from nomadpy.provisioning.remote.hosts import Connections, SshAccess
+
+    try:
+        members, problem = inventory.members(call.client), ""
+    except CliError as error:  # This must not delay a revocation.
+        members, problem = [], str(error)
+    ids = _revoke(call, {"Node": call.operand(), "Force": call.options.on("force")})
+    if problem:
+        warn(f"Warning: {problem}\nRemove any firewall rules that allow traffic from this host.")
+    if addresses := {member.address for member in members if member.id in ids}:
+        progress = Progress(warn)
+        with Connections(SshAccess(), progress) as connections:
+            close_firewalls(call.client, connections, addresses, progress)
+    return 0
 
 
 @command(
@@ -45,15 +62,18 @@ def revoke_certificate(call: Call) -> int:
     if bool(path) == bool(serial):
         raise UsageError("Specify either -cert or -serial")
     if serial:
-        return _revoke(call, {"Serial": serial})
+        _revoke(call, {"Serial": serial})
+        return 0
     # The file may hold the private key too, which must not be sent.
     certificates = _certificates(Path(path))
     if not certificates:
         raise CliError(f"{path} does not contain a PEM certificate.")
-    return _revoke(call, {"Certificate": certificates[0].decode(errors="replace")})
+    _revoke(call, {"Certificate": certificates[0].decode(errors="replace")})
+    return 0
 
 
-def _revoke(call: Call, body: Row) -> int:
+def _revoke(call: Call, body: Row) -> set[str]:
+    """Print the result, and return the revoked IDs."""
     response = call.client.put("/v1/cluster/revoke", body, doing="revoking")
     if not call.formatted(response):
         for entry in response["Revoked"]:
@@ -71,7 +91,7 @@ def _revoke(call: Call, body: Row) -> int:
         )
     for warning in response["Warnings"]:
         warn(f"Warning: {warning}")
-    return 0
+    return {entry["ID"] for entry in response["Revoked"]}
 
 
 @command(
@@ -95,7 +115,7 @@ def revocations(call: Call) -> int:
     "cluster rotate-ca [options]",
     "Replace the cluster's CA and every agent's certificate, without restarting agents or tasks.\n"
     "The servers carry out the rotation. If one is in progress, this command resumes following it.\n"
-    "Starting a rotation deletes all join tokens.",
+    "Starting a rotation deletes all join tokens, including those in launch templates.",
     flags=(
         Flag("detach", "Start the rotation and return without waiting."),
         Flag("status", "Show the status without starting a rotation."),
@@ -113,7 +133,11 @@ def rotate_ca(call: Call) -> int:
         if not call.formatted(status):
             _show_status(client, status)
         return 0
+    is_resumed = client.get(ca_rotation.ROTATION, doing="querying the CA rotation")["Phase"]
+    pools = [] if is_resumed else ca_rotation.pools_with_tokens(client)
     status = ca_rotation.start(client, force=options.on("force"))
+    for pool in pools:
+        warn(f"Warning: {ca_rotation.template_advice(pool)}")
     if not options.on("detach"):
         status = ca_rotation.follow(client, status, (lambda _: None) if call.wants_data else say)
     if call.formatted(status):
@@ -126,7 +150,7 @@ def rotate_ca(call: Call) -> int:
         return 0
     say(f"The CA rotation is complete. New CA: SHA-256 {status['Fingerprint']}")
     say(
-        "Earlier join tokens no longer work. To update a copy of the CA file, run: "
+        "Earlier join tokens no longer work, including those in launch templates. To update a copy of the CA file, run: "
         + format_command(client.settings, "cluster ca", ["-update"], namespace="")
     )
     say("Earlier snapshots contain the old CA, so save a new one.")

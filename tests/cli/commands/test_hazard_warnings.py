@@ -90,6 +90,17 @@ def test_a_revoked_client_still_has_the_ingress_keys(kind, stderr_of):
     assert ("ingress certificate renew" in error) == (kind == "client")
 
 
+@pytest.mark.parametrize(("phase", "pool"), [("", "workers"), ("", ""), ("trust", "workers")])
+def test_starting_a_ca_rotation_names_the_launch_templates_that_it_breaks(phase, pool, stderr_of):
+    routes = {
+        "GET /v1/cluster/join-tokens": [{"NodePool": pool}],
+        "GET /v1/cluster/ca-rotation": {"Phase": phase},
+        "PUT /v1/cluster/ca-rotation": {"Phase": "trust"},
+    }
+    error = stderr_of(routes, "cluster", "rotate-ca", "-detach")
+    assert ("cluster token create -pool" in error) == bool(pool and not phase)
+
+
 def test_replacing_an_admission_policy_without_its_level_is_reported(stderr_of, tmp_path):
     (path := tmp_path / "a.cel").write_text("true")
     routes = {"PUT /v1/sentinel/policy/a": {}}
