@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -15,7 +17,6 @@ from nomadpy.resilience.exploration.attempts import (
     HANG,
     STORM,
     STUCK,
-    VIOLATED,
     Attempt,
     Recording,
     Symptom,
@@ -84,6 +85,8 @@ class Explorer:
         self._slow_recoveries: dict[str, dict[Trial, None]] = {}
         self._late_damage_s = max(scope.settle_s, scope.patience_s / 3)
         self._last_attempt_s = 0.0
+        self._last_injection_s = 0.0
+        self._deadline_s = math.inf
         self._awaits_recovery = bool(scope.replays)
         self.activity = "Starting the relays"
         self.exploration = Exploration(is_replay=bool(scope.replays))
@@ -96,6 +99,7 @@ class Explorer:
             await self._try_all()
             if not self._scope.replays:
                 await self._repeat_suspects()
+                await self._retry_hidden()
                 await self._confirm_slow_recoveries()
             await self._conclude()
             self.exploration.is_complete = not self.exploration.error
@@ -235,11 +239,13 @@ class Explorer:
                 )
 
     async def _try_all(self) -> None:
-        trials = self.exploration.trials = await self._plan()
-        limit_s = self._scope.time_limit_s
-        deadline_s = _CLOCK.monotonic() + limit_s
+        self.exploration.trials = await self._plan()
+        self._deadline_s = _CLOCK.monotonic() + (self._scope.time_limit_s or math.inf)
+        await self._try_each(self.exploration.trials)
+
+    async def _try_each(self, trials: Sequence[Trial]) -> None:
         for number, trial in enumerate(trials, 1):
-            if limit_s and _CLOCK.monotonic() > deadline_s:
+            if _CLOCK.monotonic() > self._deadline_s:
                 self.exploration.error = (
                     f"The time limit left out {len(trials) - number + 1} of {len(trials)} failures."
                 )
@@ -248,9 +254,14 @@ class Explorer:
                 self.exploration.skip(trial, reason)
                 continue
             self.activity = f"Failure {number} of {len(trials)}: {trial.spec}"
-            for _ in range(MAX_ATTEMPTS):
-                if (await self._try(trial, is_evidence=bool(self._scope.replays))).is_injected:
-                    break
+            await (self._replay(trial) if self._scope.replays else self._try(trial))
+
+    async def _replay(self, trial: Trial) -> None:
+        """Repeat the failure, because damage can take more than one, as when two requests fall back to the same default."""
+        for _ in range(1 if trial.is_repeated else MAX_ATTEMPTS):
+            attempt = await self._try(trial, is_evidence=True)
+            if attempt.symptoms or not attempt.is_injected:
+                return
 
     def _reason_to_skip(self, trial: Trial) -> str:
         if trial.step is None or self._scope.replays:
@@ -264,10 +275,16 @@ class Explorer:
         return ""
 
     async def _try(self, trial: Trial, *, is_evidence: bool = False) -> Attempt:
-        attempt = await self._attempt(trial, is_evidence=is_evidence)
-        if self._judge.is_masked:
-            await self._unmask(attempt)
-        return attempt
+        """Attempt a trial until its failure happens. After the previous failure, a circuit breaker may bypass the call."""
+        count = 0
+        while True:
+            attempt = await self._attempt(trial, is_evidence=is_evidence)
+            count += 1
+            if self._judge.is_masked:
+                await self._unmask(attempt)
+            recovered_s = self._last_injection_s + self._scope.settings.recovery_timeout_s
+            if attempt.is_injected or (count >= MAX_ATTEMPTS and _CLOCK.monotonic() > recovered_s):
+                return attempt
 
     async def _attempt(self, trial: Trial, *, is_evidence: bool) -> Attempt:
         """Try a failure, bring the application back, and check its data."""
@@ -287,6 +304,8 @@ class Explorer:
         await self._judge.observe(attempt)
         self._drop_known_symptoms(trial, attempt)
         self._last_attempt_s = _CLOCK.monotonic()
+        if attempt.is_injected:
+            self._last_injection_s = self._last_attempt_s
         self.exploration.attempts.append(attempt)
         self.exploration.masked_attempts += was_masked
         return attempt
@@ -375,7 +394,24 @@ class Explorer:
         self._judge.ignore(changes[0] & changes[1])
         repeat = await self._attempt(trial, is_evidence=True)
         await self._judge.await_repair(self._scope.settle_s, only_invariant=True)
-        return any(symptom.kind == VIOLATED for symptom in self._judge.symptoms(repeat))
+        return self._judge.has_violated(repeat)
+
+    async def _retry_hidden(self) -> None:
+        """If the invariant prints only its first few violations, repeat the attempts whose damage it may have left out."""
+        violators = [a for a in self.exploration.attempts if self._judge.has_violated(a)]
+        counts = Counter(attempt.trial for attempt in violators if attempt.trial)
+        if self.exploration.error or not (self._is_invariant_informative and counts):
+            return
+        self.activity = "Checking that the invariant still shows new violations"
+        repeat = await self._try(max(counts, key=counts.__getitem__), is_evidence=True)
+        for wait_s in (self._scope.settle_s, self._late_damage_s):
+            await self._review(wait_s)
+            if self._judge.has_violated(repeat):
+                return
+        self._is_invariant_informative = False
+        await self._redeploy()
+        await self._try_each(self.exploration.discard_clean_attempts(after=violators[0]))
+        await self._repeat_suspects()
 
     async def _redeploy(self) -> None:
         await self._conclude()

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from nomadpy.faults.chaos.invariant import Invariant
 from nomadpy.faults.chaos.ledger import CommandError, CommandLedger
 from nomadpy.resilience.exploration.attempts import DUPLICATED, LOST, VIOLATED, Attempt, Symptom
-from nomadpy.resilience.exploration.violations import Violations
+from nomadpy.resilience.exploration.violations import MIN_CANARIES, Violations
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
@@ -36,6 +36,8 @@ class Judge:
         self._ever_stored: set[int] = set()
         self._removed_by: dict[int, Attempt] = {}
         self._diagnoses: dict[Attempt, str] = {}
+        self._erased_by: dict[Attempt, Attempt] = {}
+        self._erased_ids: dict[Attempt, int] = {}
         self._violations = Violations[Attempt]()
         self._failure = ""
         self.error = ""
@@ -61,6 +63,7 @@ class Judge:
             self._attempts.append(attempt)
         self._observed_s[attempt] = _CLOCK.monotonic()
         self._by_id.update(dict.fromkeys(attempt.ids, attempt))
+        await self._check_canaries(attempt)
         return await self._check([attempt])
 
     async def review(self) -> None:
@@ -97,6 +100,10 @@ class Judge:
         """Return the attempts that have a problem now."""
         return [attempt for attempt in self._attempts if self.symptoms(attempt)]
 
+    def has_violated(self, attempt: Attempt) -> bool:
+        """Return whether an attempt is to blame for the invariant's failure, according to the latest check."""
+        return any(symptom.kind == VIOLATED for symptom in self.symptoms(attempt))
+
     def all_symptoms(self) -> list[Symptom]:
         """Return the problems of all attempts."""
         return [symptom for attempt in self._attempts for symptom in self.symptoms(attempt)]
@@ -114,7 +121,8 @@ class Judge:
             if (copies := max(self._stored[write_id] for write_id in attempt.ids)) > 1:
                 times = "twice" if copies == 2 else f"{copies} times"
                 symptoms.append(Symptom(DUPLICATED, f"a write was stored {times}"))
-        if diagnosis := self._diagnoses.get(attempt) or self._violations.diagnosis(attempt):
+        diagnosis = self._diagnoses.get(attempt) or self._violations.diagnosis(attempt)
+        if diagnosis and not self._is_erased(attempt):
             symptoms.append(Symptom(VIOLATED, f"the invariant failed: {one_line(diagnosis)}"))
         return symptoms
 
@@ -130,12 +138,38 @@ class Judge:
             return set()
         self._failure, output = await self._invariant.report()
         output = (output.strip() or self._failure) if self._failure else ""
-        return self._violations.update(output, self._attempts[-1], self._by_id)
+        canaries = [attempt.ids[-1] for attempt in self._attempts[:-1] if attempt.ids]
+        return self._violations.update(output, self._attempts[-1], self._by_id, canaries)
+
+    async def _check_canaries(self, latest: Attempt) -> None:
+        """Blame the latest attempt if an invariant with $CHAOS_ID now fails for the earlier ones, which it had passed."""
+        if self._invariant is None or not self._invariant.takes_id:
+            return
+        intact = [
+            attempt
+            for attempt in self._attempts[:-1]
+            if attempt.ids and not self._diagnoses.get(attempt) and not self._is_erased(attempt)
+        ]
+        if len(intact) < MIN_CANARIES:
+            return
+        for attempt in intact[-MIN_CANARIES:]:
+            if not await self._invariant.violation(attempt.ids[-1]):
+                return
+        self._erased_by.update(dict.fromkeys(intact, latest))
+        self._erased_ids[latest] = intact[-1].ids[-1]
+
+    def _is_erased(self, attempt: Attempt) -> bool:
+        return self._erased_by.get(attempt) in self._erased_ids
 
     async def _check_ids(self, attempt: Attempt, slots: asyncio.Semaphore) -> None:
         assert self._invariant is not None
         violation = ""
         async with slots:
+            if erased_id := self._erased_ids.get(attempt):
+                if violation := await self._invariant.violation(erased_id):
+                    self._diagnoses[attempt] = violation
+                    return
+                del self._erased_ids[attempt]
             for request_id in dict.fromkeys([*attempt.ids[:_CHECKED_IDS], *attempt.ids[-1:]]):
                 if violation := await self._invariant.violation(request_id):
                     break

@@ -38,8 +38,11 @@ def judged(exploration: Exploration) -> tuple[int, str]:
             NOT_INJECTED,
             "Nothing was tried. Add a -write or -probe that makes a service call another.",
         )
-    if exploration.is_replay and len(tried) < len(exploration.trials):
-        return NOT_INJECTED, f"Tried only {scope}, because the others did not happen again."
+    if exploration.missed():
+        return NOT_INJECTED, (
+            f"Tried only {scope}, because the application stopped making a call. "
+            "If a circuit breaker stayed open, raise -recovery-timeout."
+        )
     verdict = f"Tried {scope}, and found no problem."
     if findings:
         verdict = f"Tried {scope}, with {counted(len(findings), 'warning')} and no other finding."
@@ -108,7 +111,7 @@ def _notes(exploration: Exploration) -> list[str]:
         notes.append(
             f"The data was still wrong after these, but the run ended first: {'; '.join(specs)}."
         )
-    if exploration.masked_attempts and exploration.damage:
+    if exploration.masked_attempts and exploration.damage and len(exploration.trials) > 1:
         notes.append(
             "After the invariant first failed, later failures were judged by changes in its output. "
             "Explore again once these findings are fixed."

@@ -88,6 +88,18 @@ class Exploration:
         """Note that a planned trial was left out."""
         self._skipped[trial] = reason
 
+    def discard_clean_attempts(self, *, after: Attempt) -> list[Trial]:
+        """Forget the later attempts that have no symptom, and return those of their trials that have no other attempt."""
+        start = self.attempts.index(after) + 1
+        later = self.attempts[start:]
+        self.attempts[start:] = [attempt for attempt in later if attempt.symptoms]
+        tried = self.tried()
+        return list(dict.fromkeys(a.trial for a in later if a.trial and a.trial not in tried))
+
+    def missed(self) -> set[Trial]:
+        """Return the trials that were attempted, but whose call did not happen."""
+        return {attempt.trial for attempt in self.attempts if attempt.trial} - self.tried().keys()
+
     def tried(self) -> dict[Trial, list[Attempt]]:
         """Return the attempts in which the failure really happened."""
         tried: dict[Trial, list[Attempt]] = {}
@@ -98,11 +110,11 @@ class Exploration:
 
     def untried(self) -> list[Omission]:
         """Return everything that was left out, on purpose or not."""
-        tried, attempted = self.tried(), {attempt.trial for attempt in self.attempts}
+        tried, missed = self.tried(), self.missed()
         omissions = list(self.omissions)
         for trial in (trial for trial in self.trials if trial not in tried):
             reason = self._skipped.get(trial, "the run ended first")
-            if trial in attempted:
+            if trial in missed:
                 reason = "the request did not make the call again"
             subject = str(trial.step or trial.service)
             omissions.append(Omission(trial.request, subject, (trial.failure,), reason))

@@ -7,12 +7,15 @@ a line names a request's ID, a new fragment appears, or a count goes up.
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from typing import Generic, TypeVar
 
 Owner = TypeVar("Owner", bound=Hashable)
 
 MAX_FRAGMENTS = 10_000
+MIN_CANARIES = 2
+"""A canary is a request that an earlier attempt sent without a failure. If this many are damaged at once, the latest
+attempt has erased stored data, for example by killing a service that keeps it in memory."""
 _MAX_TEXT = 200
 _NUMBER = re.compile(r"[0-9]+")
 _VARIABLE_WORD = re.compile(r"[\w.-]*[0-9][\w.-]*")
@@ -29,6 +32,7 @@ class Violations(Generic[Owner]):
 
     def __init__(self) -> None:
         self._named: dict[Owner, str] = {}
+        self._blamed: dict[int, Owner] = {}
         self._owners: dict[str, list[Owner]] = {}
         self._lines: dict[str, str] = {}
         self._first_lines: dict[tuple[Owner, str], str] = {}
@@ -37,16 +41,31 @@ class Violations(Generic[Owner]):
         self.noise: set[str] = set()
         """The shapes of fragments that change without a failure, such as a time or a total."""
 
-    def update(self, output: str, current: Owner, by_id: Mapping[int, Owner]) -> set[str]:
+    def update(
+        self,
+        output: str,
+        current: Owner,
+        by_id: Mapping[int, Owner],
+        canaries: Collection[int] = (),
+    ) -> set[str]:
         """Record the latest output, which is "" if the invariant holds. Return the shapes that changed or appeared.
 
-        current: the latest attempt, which is blamed for whatever names no ID.
+        current: the latest attempt, which is blamed for whatever names no ID. canaries: as in MIN_CANARIES.
         """
-        self._named, lines = {}, dict[str, str]()
+        excerpts, lines = dict[int, str](), dict[str, str]()
         for line in output.splitlines()[:MAX_FRAGMENTS]:
-            if not self._attribute_by_id(line, by_id):
+            if named := _excerpts(line, by_id):
+                for request_id, excerpt in named.items():
+                    excerpts.setdefault(request_id, excerpt)
+            else:
                 fragments = filter(None, map(str.strip, _SEPARATOR.split(line)))
                 lines.update(dict.fromkeys(fragments, line.strip()[:_MAX_TEXT]))
+        # An output without IDs may be an error of the check itself, after which the same IDs return.
+        if excerpts or not output:
+            self._blame(excerpts, current, by_id, canaries)
+        self._named = {}
+        for request_id, excerpt in excerpts.items():
+            self._named.setdefault(self._blamed[request_id], excerpt)
         gone = {shape_of(text): text for text in self._owners if text not in lines}
         owners = {}
         for text in list(lines)[:MAX_FRAGMENTS]:
@@ -79,12 +98,29 @@ class Violations(Generic[Owner]):
                 return self._first_lines.get((owner, shape_of(text)), self._lines[text])
         return ""
 
-    def _attribute_by_id(self, line: str, by_id: Mapping[int, Owner]) -> bool:
-        matches = [m for m in _NUMBER.finditer(line) if len(m[0]) < 20 and int(m[0]) in by_id]
-        for match in matches:
+    def _blame(
+        self,
+        ids: Collection[int],
+        current: Owner,
+        by_id: Mapping[int, Owner],
+        canaries: Collection[int],
+    ) -> None:
+        new = set(ids) - self._blamed.keys()
+        is_erased = len(new.intersection(canaries)) >= MIN_CANARIES
+        self._blamed = {
+            request_id: self._blamed.get(request_id, current if is_erased else by_id[request_id])
+            for request_id in ids
+        }
+
+
+def _excerpts(line: str, ids: Collection[int]) -> dict[int, str]:
+    """Return the text around each of the IDs that a line names."""
+    excerpts: dict[int, str] = {}
+    for match in _NUMBER.finditer(line):
+        if len(match[0]) < 20 and int(match[0]) in ids:
             start = 0 if len(line) <= _MAX_TEXT else max(0, match.start() - _MAX_TEXT // 2)
-            self._named.setdefault(by_id[int(match[0])], line[start : start + _MAX_TEXT].strip())
-        return bool(matches)
+            excerpts.setdefault(int(match[0]), line[start : start + _MAX_TEXT].strip())
+    return excerpts
 
 
 def _total(text: str) -> int:

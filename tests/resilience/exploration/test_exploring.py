@@ -196,6 +196,25 @@ def test_an_exploration_continues_after_its_relays_are_killed(site, tmp_path):
     assert 'Tried 8 failures of 1 call, and found no problem."' in printed
 
 
+@pytest.mark.long
+def test_an_exploration_continues_after_its_agent_is_killed_and_leaves_nothing(site, tmp_path):
+    app = checkout(site, tmp_path / "restarted", ("] += 1", "] = 1"))
+    with app.started("chaos", "-explore", "-json", *ORDERS) as command:
+        for line in command.stdout:
+            if "makes 1 call" in line:
+                break
+        orphans = [Path(f"/proc/{pid}/ns/net") for pid in relays(site)]
+        assert len(orphans) == 2
+        site.host.stop(signal.SIGKILL)
+        site.host.start()
+        printed = command.stdout.read()
+        assert command.wait() == 0, printed
+    assert 'Tried 8 failures of 1 call, and found no problem."' in printed
+    assert not any(path.exists() for path in orphans)
+    assert not relays(site)
+    assert not site.api.get("/v1/jobs", prefix="restarted")
+
+
 @pytest.fixture(scope="module")
 def debian(tmp_path_factory):
     return unpack_debian(tmp_path_factory.mktemp("debian"))

@@ -1,0 +1,153 @@
+"""How an exploration repeats its trials and assigns blame, with a model in place of the preview."""
+
+import asyncio
+import itertools
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from nomadpy.faults.relay.messages import Exchange
+from nomadpy.resilience.exploration import explorer, judge, report
+from nomadpy.resilience.exploration.attempts import Attempt, Recording
+from nomadpy.resilience.exploration.calls import Call, Sighting, steps_of
+from nomadpy.resilience.exploration.requests import Request
+
+PRINT = Call("web", "printer", "POST /print")
+RECOVERY_S = 30
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+class Model:
+    """Stands for the runner and the invariant. Each of the `bugs` damages the request whose call fails in that way."""
+
+    background = ()
+    takes_id = False
+
+    def __init__(self, *bugs, breaker_s=0, shown=slice(None)):
+        self.bugs = bugs
+        self.breaker_s = breaker_s
+        self.shown = shown
+        self.ids = itertools.count(10**15)
+        self.redeploy()
+
+    def redeploy(self):
+        self.sent = []
+        self.damaged = []
+        self.open_until_s = 0
+
+    def fail(self, failure):
+        if failure in self.bugs:
+            self.damaged.append(self.sent[-1])
+
+    async def report(self):
+        lines = [f"ticket {number} is wrong" for number in self.damaged[self.shown]]
+        return "status 500" if lines else "", "\n".join(lines)
+
+    async def violation(self, request_id):
+        return "the ticket is wrong" if request_id in self.damaged else ""
+
+    async def send(self, _request, attempt):
+        self.sent.append(next(self.ids))
+        attempt.ids.append(self.sent[-1])
+        await asyncio.sleep(1)
+        return ""
+
+    async def watch_idle(self, _for_s):
+        pass
+
+    async def record(self, request, attempt, _quiet_s):
+        await self.send(request, attempt)
+        exchange = Exchange(
+            window=1,
+            number=1,
+            address="a",
+            port=1,
+            protocol="HTTP",
+            label=PRINT.label,
+            started_ns=0,
+            is_answered=True,
+        )
+        return Recording(request, steps_of([Sighting(PRINT, "alloc", exchange)], ()))
+
+    async def run(self, recording, trial, **_):
+        attempt = Attempt(trial, is_injected=now() >= self.open_until_s)
+        await self.send(recording.request, attempt)
+        if attempt.is_injected:
+            self.fail(trial.failure)
+            self.open_until_s = now() + self.breaker_s
+        return attempt
+
+    async def find_stuck(self, recording, attempt, _patience_s, **_):
+        await self.send(recording.request, attempt)
+
+
+@pytest.fixture
+def explore(monkeypatch):
+    """Return a function that explores a model, and returns the exit code, the accused failures and the exploration."""
+    relays = AsyncMock(listeners={}, losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
+    monkeypatch.setattr(explorer, "Relays", lambda _: relays)
+    monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call: call()))
+    for module in (explorer, judge):
+        monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
+
+    async def run(model, *replays):
+        monkeypatch.setattr(explorer, "Runner", lambda *_: model)
+        scope = explorer.Scope(
+            requests=[Request("POST /reserve", None)],
+            settings=SimpleNamespace(ledger=None, invariant=model, recovery_timeout_s=RECOVERY_S),
+            replays=[(failure, str(PRINT)) for failure in replays],
+            timeout_s=10,
+            settle_s=1.5,
+            patience_s=30,
+        )
+        subject = explorer.Explorer(scope, Mock(redeploy=model.redeploy, volume_obstacles=dict))
+        await subject.run()
+        exploration = subject.exploration
+        accused = {t.failure for f in exploration.findings() for t in (f.trial, *f.similar)}
+        return report.judged(exploration)[0], accused, exploration
+
+    return run
+
+
+async def test_a_replay_finds_damage_that_takes_two_failures(explore):
+    # Like a fallback to a default seat, which is double booked only the second time.
+    status, accused, _ = await explore(Model("drop", shown=slice(1, None)), "drop")
+    assert (status, accused) == (1, {"drop"})
+    assert (await explore(Model(), "drop"))[0] == 0
+
+
+@pytest.mark.parametrize("replays", [(), ("drop", "429")])
+async def test_a_trial_waits_for_a_circuit_breaker_to_close(explore, replays):
+    status, accused, exploration = await explore(Model("429", breaker_s=20), *replays)
+    assert (status, accused, exploration.untried()) == (1, {"429"}, [])
+
+
+async def test_a_run_does_not_pass_if_the_application_stops_making_a_call(explore):
+    started_s = now()
+    status, _, exploration = await explore(Model("429", breaker_s=3600))
+    assert (status, len(exploration.tried())) == (2, 1)
+    assert now() - started_s < 4 * RECOVERY_S
+
+
+@pytest.mark.parametrize("limit", [2, 3, 4, 5, 100])
+async def test_an_invariant_that_prints_only_its_first_violations_hides_none(explore, limit):
+    bugs = {"drop", "lose-reply", "429"}
+    _, accused, exploration = await explore(Model(*bugs, shown=slice(limit)))
+    assert (accused, exploration.unconfirmed()) == (bugs, [])
+
+
+@pytest.mark.parametrize("takes_id", [False, True])
+async def test_a_failure_that_erases_earlier_records_is_the_only_one_blamed(explore, takes_id):
+    class Forgetful(Model):
+        def fail(self, failure):
+            if failure == "503":
+                self.damaged = self.sent[:-1]
+
+    model = Forgetful()
+    model.takes_id = takes_id
+    _, accused, exploration = await explore(model)
+    assert (accused, exploration.unconfirmed()) == ({"503"}, [])
