@@ -26,6 +26,7 @@ from nomadpy.agent.drivers.base import (
     DriverNetwork,
     ExecInput,
     ExecOutput,
+    ExitResult,
     TaskDevice,
     TaskMount,
     TaskPaths,
@@ -157,6 +158,11 @@ class HookedTask(Protocol):
     @property
     def restarts_for_user(self) -> bool:
         """In `before_stop`: whether an operator requested a restart."""
+        ...
+
+    @property
+    def exit_result(self) -> ExitResult | None:
+        """In `stop`: how the task exited, or None if its driver did not report that."""
         ...
 
     @property

@@ -562,6 +562,7 @@ class TaskRunner:
                 )
         await self._pause_if_departing()
         self._needs_server_contact = result.interrupted
+        self._setup.exit_result = result
         self._log.info("task exited", exit_code=result.exit_code, signal=result.signal)
         self.post(messages.Exited(result=result))
 

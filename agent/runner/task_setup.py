@@ -19,6 +19,7 @@ from nomadpy.agent.drivers.base import (
     DriverNetwork,
     ExecInput,
     ExecOutput,
+    ExitResult,
     HandsOnVariables,
     HasDefaultUser,
     HasOwnFiles,
@@ -84,6 +85,7 @@ class TaskSetup:
         self.network: DriverNetwork | None = None
         self.started_at = ZERO_TIME
         self.restarts_for_user = False
+        self.exit_result: ExitResult | None = None
         self.updates = ChangeNotifier()
         self._shared = shared
         self._post = post
@@ -233,6 +235,7 @@ class TaskSetup:
     async def prepare(self, attempt: int) -> TaskConfig:
         """Prepare a start. attempt: the start number, from 1. Raises NomadError, leaving nothing behind."""
         context, task = self._context, self.task
+        self.exit_result = None
         await self._shared.until_ready()
         driver = self.driver()
         if attempt == 1:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from nomadpy.agent.hooks.base import HookedTask
+from nomadpy.agent.runner import events
 from nomadpy.agent.workers.exchange import BrokenError, Exchange, UnsentError, settings_of
 from nomadpy.agent.workers.link import ServerLink
 from nomadpy.hcl.durations import format_duration
-from nomadpy.models.allocations.task_failure import SILENT_WORKER
+from nomadpy.models.allocations.task_failure import SILENT_WORKER, exit_text
 from nomadpy.models.calls.runs import Assignment
 from nomadpy.models.jobs.workers import MAX_DRAIN_S, Availability, Ending, Outcome, WorkerUpdate
 from nomadpy.runtime.backoff import Backoff
@@ -27,19 +30,23 @@ IDLE_PROBE_S = 15.0
 _FROZEN_NS = 30 * SECOND
 """How long an idle worker that has stopped responding gets before it is restarted."""
 _REJOIN_S = 1.0
+_DRAIN_CHECK_S = 1.0
+"""How often a worker that waits for its runs checks whether the servers still allow that."""
 
 
 class _Execution:
     """A run in progress.
 
     ending: set once it must stop. has_company: other runs were at the worker when it crashed. response: set once the work
-    is done, while its files are being stored.
+    is done, while its files are being stored. failure: set once its connection has broken, until the task responds again
+    or its exit shows whether the run was at fault.
     """
 
     def __init__(self, assignment: Assignment) -> None:
         self.assignment = assignment
         self.ending: Ending | None = None
         self.response: Outcome | None = None
+        self.failure: Outcome | None = None
         self.is_at_worker = False
         self.has_company = False
         self.task: asyncio.Task[None] | None = None
@@ -104,15 +111,14 @@ class Worker:
         """Take no more runs, and wait for those in progress."""
         self._is_leaving = True
         self._report_availability()
-        alloc = self._task.alloc
-        skips_delay = alloc.desired_transition and alloc.desired_transition.no_shutdown_delay
-        if self._is_busy() and not self._is_exiting and not skips_delay:
+        if self._awaits_runs():
             self._task.say(f"Waiting for the runs in progress: {len(self._executions)}")
-            limit_s = RESTART_DRAIN_S if alloc.desired_status == "run" else MAX_DRAIN_S
+            limit_s = RESTART_DRAIN_S if self._task.alloc.desired_status == "run" else MAX_DRAIN_S
             loop = asyncio.get_running_loop()
             deadline_s = loop.time() + limit_s
-            while self._is_busy() and not self._is_exiting and loop.time() < deadline_s:
-                await wait_at_most(self._finished.upcoming, deadline_s - loop.time())
+            while self._awaits_runs() and loop.time() < deadline_s:
+                wait_s = min(deadline_s - loop.time(), _DRAIN_CHECK_S)
+                await wait_at_most(self._finished.upcoming, wait_s)
         self._is_exiting = True
 
     async def has_exited(self) -> None:
@@ -122,7 +128,7 @@ class Worker:
         self._note_company()
         for execution in list(self._executions.values()):
             if execution.response is None:
-                self._finish(execution, self._without_response(execution, "the worker exited"))
+                self._finish(execution, self._after_exit(execution))
         # The task's next session would put these runs back in the queue.
         for execution in list(self._executions.values()):
             assert execution.response is not None
@@ -133,7 +139,10 @@ class Worker:
         if self._session:
             self._link.send(self._update(availability="gone"))
 
-    def _is_busy(self) -> bool:
+    def _awaits_runs(self) -> bool:
+        transition = self._task.alloc.desired_transition
+        if self._is_exiting or (transition is not None and transition.no_shutdown_delay):
+            return False
         tasks = (execution.task for execution in self._executions.values())
         return any(task is not None and not task.done() for task in tasks)
 
@@ -188,7 +197,8 @@ class Worker:
             self._note_company()
             # The work may go on without a connection, so a run that must stop waits for the restart.
             if execution.ending is None:
-                self._finish(execution, self._without_response(execution, str(error)))
+                execution.cancel_timer()
+                execution.failure = self._without_response(execution, str(error))
         else:
             execution.is_at_worker = False
             execution.cancel_timer()
@@ -205,6 +215,27 @@ class Worker:
             return execution.outcome("interrupted", "its worker was stopped")
         ending: Ending = "crashed_in_company" if execution.has_company else "failed"
         return execution.outcome(ending, f"{cause} before it had responded; see its logs")
+
+    def _after_exit(self, execution: _Execution) -> Outcome:
+        """Return the outcome of a run without a response. It is not at fault if the host or Docker stopped the task."""
+        outcome = self._without_response(execution, "the worker exited")
+        if execution.ending is not None:
+            return outcome
+        outcome = execution.failure or outcome
+        result = self._task.exit_result
+        if result is None or outcome.ending == "interrupted":
+            return outcome
+        if result.interrupted:
+            return execution.outcome("interrupted", "its worker was interrupted by the host")
+        if result.oom_killed:
+            return replace(outcome, reason=f"the worker {exit_text(events.terminated(0, result))}")
+        return outcome
+
+    def _report_failures(self) -> None:
+        """Report the runs whose connection broke although the task did not exit."""
+        for execution in list(self._executions.values()):
+            if execution.failure is not None and execution.ending is None:
+                self._finish(execution, execution.failure)
 
     def _note_company(self) -> None:
         at_worker = [execution for execution in self._executions.values() if execution.is_at_worker]
@@ -273,6 +304,7 @@ class Worker:
                 self._task.restart(reason, failed=True)
                 return
             await asyncio.sleep(backoff.next_s())
+        self._report_failures()
         self._is_responding = True
         self._report_availability()
 

@@ -176,10 +176,11 @@ def _cause(events: Sequence[TaskEvent]) -> Failure | None:
             return Failure(event.display_message.removeprefix("The worker "), event.time, ran=True)
         if event.type == "Terminated" and exited is None:
             exited = event
-    return None if exited is None else Failure(_exit_text(exited), exited.time, ran=True)
+    return None if exited is None else Failure(exit_text(exited), exited.time, ran=True)
 
 
-def _exit_text(event: TaskEvent) -> str:
+def exit_text(event: TaskEvent) -> str:
+    """Describe an exit event, completing a sentence that starts with the task's name."""
     if (event.details or {}).get("oom_killed") == "true":
         if HOST_SHORTAGE in event.message:
             return f"was killed because {event.message[event.message.index(HOST_SHORTAGE) :]}"
