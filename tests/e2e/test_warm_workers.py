@@ -317,6 +317,25 @@ def test_a_drain_lets_runs_finish_and_moves_the_worker(service):
         api.put(f"{node}/drain", {"DrainSpec": None, "MarkEligible": True})
 
 
+def test_a_forced_drain_moves_a_run_without_using_a_retry(service):
+    service.deploy(Min=1)
+    slow = service.start("sleep", "600", retries=0)
+    first_pid = service.executing(slow)
+    [worker] = service.workers()
+    api, node = service.cluster.any_api, f"/v1/node/{worker['NodeID']}"
+    api.put(f"{node}/drain", {"DrainSpec": {"Deadline": 600 * SECOND}})
+    try:
+        allocation = f"/v1/allocation/{worker['ID']}"
+        wait(lambda: api.get(allocation)["DesiredStatus"] == "stop", "the drain", 60)
+        api.put(f"{node}/drain", {"DrainSpec": {"Deadline": -1}})
+        wait(lambda: len(service.events(slow, "start")) == 2, "the run to start again", 60)
+        assert not psutil.pid_exists(first_pid)
+        api.put(f"/v1/run/{slow.id}/cancel", {})
+        assert service.result(slow).state == "canceled"
+    finally:
+        api.put(f"{node}/drain", {"DrainSpec": None, "MarkEligible": True})
+
+
 def test_an_agent_restart_keeps_an_idle_worker_and_repeats_a_run_without_overlap(service):
     cluster = service.cluster
     host = cluster.clients[0]

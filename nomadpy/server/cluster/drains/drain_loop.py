@@ -126,6 +126,10 @@ class Drainer(Duty):
             )
             log.info("node drained", node_id=node_id)
             return 0
+        if step.interrupt:
+            transition = DesiredTransition(no_shutdown_delay=True)
+            transitions = {alloc.id: transition for alloc in step.interrupt}
+            await core.propose(AllocTransition(transitions=transitions, evaluations=[]))
         if step.migrate:
             evaluations: dict[tuple[str, str], Evaluation] = {}
             for alloc in step.migrate:

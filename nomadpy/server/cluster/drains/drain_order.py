@@ -61,10 +61,11 @@ class DrainStep(msgspec.Struct, frozen=True, kw_only=True):
 
     `migrate` lists the allocations to move, and `done` means that none remain. `deadline_ns` is
     when to check again, or 0. `overruled` lists the groups (JOB/GROUP) that the deadline takes
-    below their minimum availability.
+    below their minimum availability. `interrupt` lists the workers that can no longer wait for their runs.
     """
 
     migrate: list[Allocation] = []
+    interrupt: list[Allocation] = []
     done: bool = False
     deadline_ns: int = 0
     overruled: list[str] = []
@@ -77,10 +78,12 @@ def decide(snapshot: Snapshot, node: Node, *, now_ns: int) -> DrainStep:
     pending = remaining(snapshot, node, now_ns=now_ns)
     if not pending:
         return DrainStep(done=True)
-    deadlines = [] if _forced(node, now_ns) else [to_ns(node.drain_strategy.force_deadline)]
+    forced = _forced(node, now_ns)
+    deadlines = [] if forced else [to_ns(node.drain_strategy.force_deadline)]
     deadlines += [entry.look_again_ns for entry in pending]
     return DrainStep(
         migrate=[entry.alloc for entry in pending if entry.leaves],
+        interrupt=[entry.alloc for entry in pending if forced and _finishes_runs(entry.alloc)],
         deadline_ns=min((deadline for deadline in deadlines if deadline), default=0),
         overruled=sorted(
             {
@@ -211,12 +214,18 @@ def shown(one: Remaining, node: Node) -> DrainingAllocation:
     )
 
 
+def _finishes_runs(alloc: Allocation) -> bool:
+    """Whether this is a worker that finishes its runs before it stops."""
+    transition = alloc.desired_transition
+    return runs_workers(alloc.job) and not (transition and transition.no_shutdown_delay)
+
+
 def _stop_time_ns(alloc: Allocation) -> int:
     """Return how long an allocation can take to stop, or 0 if that is unknown. A worker first finishes its runs."""
     group = find_group(alloc.job, alloc.task_group)
     if group is None:
         return 0
-    runs_ns = MAX_DRAIN_S * SECOND if runs_workers(alloc.job) else 0
+    runs_ns = MAX_DRAIN_S * SECOND if _finishes_runs(alloc) else 0
     return runs_ns + stops_within_ns(group)
 
 
@@ -251,7 +260,7 @@ def _moving(node: Node, alloc: Allocation) -> Remaining | None:
         if node.status == "disconnected" or alloc.client_status == "unknown":
             text = "marked to stop, but its node is not responding"
             return Remaining(alloc=alloc, reason="unreachable", text=text)
-        awaited = "its runs to finish" if runs_workers(alloc.job) else "its tasks to stop"
+        awaited = "its runs to finish" if _finishes_runs(alloc) else "its tasks to stop"
         limit_ns = _stop_time_ns(alloc)
         limit = f" (up to {format_duration(limit_ns)})" if limit_ns else ""
         return Remaining(alloc=alloc, reason="stopping", text=f"waiting for {awaited}{limit}")

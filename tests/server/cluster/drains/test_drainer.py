@@ -266,6 +266,19 @@ def test_a_stopping_worker_is_reported_to_wait_for_its_runs() -> None:
     assert worker.text == "waiting for its runs to finish (up to 1h0m0s)"
 
 
+def test_the_deadline_interrupts_the_runs_of_each_worker_once() -> None:
+    state = State()
+    policy = RunPolicy(workers=Workers())
+    job = msgspec.structs.replace(state.job("a/workers"), parent_id="a", run_policy=policy)
+    state.alloc(job, "n", desired_status="stop")
+    state.alloc(job, "n")
+    state.alloc(job, "n", desired_transition=DesiredTransition(no_shutdown_delay=True))
+    state.alloc(state.job("web"), "n")
+    assert decide(state.snapshot(), draining(), now_ns=NOW).interrupt == []
+    late = decide(state.snapshot(), draining(), now_ns=NOW + 3600 * SECOND)
+    assert sorted(ids(late.interrupt)) == ["alloc-1", "alloc-2"]
+
+
 def test_drain_respects_group_availability() -> None:
     state = State()
     web = state.job("web", count=4, parallel=4, availability=Availability(min_up="3"))
