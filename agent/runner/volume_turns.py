@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from nomadpy.jobspec.data_mounts import only_reads_host_paths
 from nomadpy.models.allocations import handover
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import find_group
@@ -31,7 +32,8 @@ def _written(alloc: Allocation, *, with_shared: bool) -> set[str]:
         return set()
     mounts = [(task, mount) for task in group.tasks or () for mount in task.volume_mounts or ()]
     # An unmounted volume stands for the host paths that the group writes to.
-    names = group.volumes.keys() - {mount.volume for _, mount in mounts}
+    unmounted = group.volumes.keys() - {mount.volume for _, mount in mounts}
+    names = set() if only_reads_host_paths(group) else unmounted
     for task, mount in mounts:
         is_shared = lists_path(task.meta, SHARED_KEY, mount.destination or "")
         if not mount.read_only and (with_shared or not is_shared):

@@ -45,6 +45,20 @@ def data_mounts(job: Job) -> list[DataMount]:
     ]
 
 
+def only_reads_host_paths(group: TaskGroup) -> bool:
+    """Whether a group of containers mounts host paths, and is known to write to none of them."""
+    read_only = []
+    for task in group.tasks or ():
+        config = task.config or {}
+        if task.driver not in ("docker", "podman"):
+            return False
+        read_only += [mount.read_only for mount in _mounts(group, task) if mount.kind == "host"]
+        for block in (*_listed(config.get("mount")), *_listed(config.get("mounts"))):
+            if isinstance(block, dict) and block.get("type") != "tmpfs":
+                read_only.append(block.get("readonly") is True)
+    return bool(read_only) and all(read_only)
+
+
 def detached_mounts(old: Job, new: Job) -> list[DataMount]:
     """Return the volumes and writable host paths that `old` mounts and `new` does not."""
     kept = {

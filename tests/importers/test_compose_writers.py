@@ -218,3 +218,16 @@ def test_a_service_does_not_wait_for_one_that_it_already_shares_a_volume_with(
     assert (
         waits_for_volume(alloc(result, "web", 3), alloc(result, stopping, 2), predecessors) == waits
     )
+
+
+@pytest.mark.parametrize(
+    ("paths", "waits"),
+    [
+        (["/srv/models:/models:ro"], False),
+        (["/srv/models:/models"], True),
+        (["/srv/models:/models:ro", "/srv/cache:/cache"], True),
+    ],
+)
+def test_an_instance_waits_for_a_stopping_one_only_if_they_write_to_host_paths(paths, waits):
+    result = convert(web=WEB | {"volumes": paths})
+    assert waits_for_volume(alloc(result, "web", 3), alloc(result, "web", 2), []) == waits
