@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -32,6 +33,7 @@ from nomadpy.state.schema import RUNS
 from nomadpy.state.tables.run_files import check_quota
 
 SYNC_TIMEOUT_S = 30.0
+_NODE_CHECK_S = 1.0
 AVOID_S = 60.0
 """How long a node is the last choice after a copy to it has failed."""
 
@@ -148,17 +150,35 @@ class RunFiles:
         return min(others, key=lambda node: self._failed_s.get(node, oldest_s), default="")
 
     async def _sync(self, request: NodeBlobs) -> SyncResult:
-        try:
-            result = await self._router.call(run_files.SYNC, request, timeout_s=SYNC_TIMEOUT_S)
-        except NomadError as error:
-            result = SyncResult(
-                missing=[blob.digest for blob in request.blobs], problem=error.message
-            )
+        result = await self._sync_unless_down(request)
         if not result.missing:
             return result
         self._failed_s[request.node_id] = self._core.clock.monotonic()
         cause = result.problem or "the files are gone"
         return replace(result, problem=f"node {request.node_id[:8]} could not keep a copy: {cause}")
+
+    async def _sync_unless_down(self, request: NodeBlobs) -> SyncResult:
+        """Give up once the node is down, because a frozen one keeps its connection open."""
+        async with asyncio.TaskGroup() as group:
+            call = group.create_task(self._call_sync(request), name="sync run files")
+            while True:
+                await asyncio.wait([call], timeout=_NODE_CHECK_S)
+                if call.done():
+                    return call.result()
+                node = self._core.snapshot().node(request.node_id)
+                if node is None or node.status in ("down", "disconnected"):
+                    call.cancel()
+                    return _not_synced(request, "it is down")
+
+    async def _call_sync(self, request: NodeBlobs) -> SyncResult:
+        try:
+            return await self._router.call(run_files.SYNC, request, timeout_s=SYNC_TIMEOUT_S)
+        except NomadError as error:
+            return _not_synced(request, error.message)
+
+
+def _not_synced(request: NodeBlobs, problem: str) -> SyncResult:
+    return SyncResult(missing=[blob.digest for blob in request.blobs], problem=problem)
 
 
 def _named_job(alloc: Allocation) -> str:
