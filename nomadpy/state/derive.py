@@ -14,6 +14,7 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.download_status import fetch_of
 from nomadpy.models.jobs.job import Job, JobChildrenSummary, JobSummary, TaskGroupSummary
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.scheduling.deployment import DeploymentState
 from nomadpy.models.scheduling.deployment_deadline import after_fetch
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -123,7 +124,8 @@ def recount(tx: Transaction, job: Job, queued: dict[str, int] | None = None) -> 
         counts.setdefault(group, _Counts()).queued = number
     children = dict.fromkeys(("pending", "running", "dead"), 0)
     for child in tx.jobs_by_parent(job.namespace, job.id):
-        children[child.status] += 1
+        if not runs_workers(child):
+            children[child.status] += 1
     return JobSummary(
         job_id=job.id,
         namespace=job.namespace,
@@ -310,7 +312,7 @@ def _count_children(tx: Transaction, jobs: list[Change], fresh: dict[JobKey, Non
         assert row is not None
         parent = (row.namespace, row.parent_id)
         summary = tx.job_summary(*parent) if row.parent_id and parent not in fresh else None
-        if summary is None:
+        if summary is None or runs_workers(row):
             continue
         old = "" if before is None else before.status
         # A child that is removed stays counted as dead.

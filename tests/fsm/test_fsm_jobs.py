@@ -28,6 +28,7 @@ from nomadpy.models.jobs.job import (
     PeriodicConfig,
     TaskGroupSummary,
 )
+from nomadpy.models.jobs.run import RunPolicy, Workers
 from nomadpy.runtime.errors import (
     ConflictError,
     InvalidRequestError,
@@ -494,6 +495,15 @@ def test_a_job_registered_again_after_a_purge_does_not_count_its_former_allocati
     m.run(JobRegister(job=job()))
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="failed")]))
     assert summary_of(m) == TaskGroupSummary()
+
+
+def test_a_parent_does_not_count_the_job_of_its_workers() -> None:
+    m = Machine()
+    m.run(JobRegister(job=job("etl", type="batch", parameterized_job=ParameterizedJobConfig())))
+    policy = RunPolicy(workers=Workers())
+    child = job("etl/workers", type="service", parent_id="etl", run_policy=policy)
+    m.run(JobRegister(job=child, evaluation=evaluation("e1", child.id)))
+    assert children_of(m, "etl") == JobChildrenSummary()
 
 
 def test_a_parent_counts_its_children_by_status() -> None:
