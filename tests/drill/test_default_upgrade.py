@@ -109,7 +109,9 @@ def versions(site):
 
 
 def containers(site):
-    return [host.run("docker ps -q | sort") for host in site.hosts]
+    """Leave out the warm workers. A new agent restarts one that had a run, because only that stops the run's work."""
+    command = "docker ps --format '{{.ID}} {{.Names}}' | grep -v ' echo-' | sort"
+    return [host.run(command) for host in site.hosts]
 
 
 def count_visits(site, database="pg"):
