@@ -280,6 +280,8 @@ def test_a_run_is_found_by_its_key(client, tmp_path):
     run = client.call("work", payload="true", idempotency_key="a b&c")
     client.call("work", payload="true")
     assert client.find_run("work", "a b&c").id == run.id
+    padded = client.call("work", payload="true", idempotency_key=" padded ")
+    assert client.find_run("work", " padded ").id == padded.id
     assert client.find_run("work", "unused") is None
     assert client.find_run("next", "a b&c") is None
     listed = cli(client, tmp_path, "runs", "list", "-json", "-key", "a b&c", "work")

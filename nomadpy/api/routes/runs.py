@@ -115,12 +115,15 @@ async def list_runs(api: Api, request: Request, job_id: str) -> Reply:
         check_query(api, request, _LIST_PARAMETERS)
         return await read(api, request, runs.LIST, job_id, words=("state",))
     check_query(api, request, _KEY_PARAMETERS)
-    key = request.query["key"]
+    # The key was stored from a header, whose value HTTP trims.
+    key = request.query["key"].strip(" ")
     if not (key and key.isascii() and key.isprintable()):
         raise InvalidRequestError("key must be printable ASCII, and not empty")
     # An older server ignores the key. This token makes it list nothing, instead of other callers' runs.
     options = replace(query_options(api, request), next_token=_AFTER_LAST_PAGE)
-    call = calls.Read(id=job_id, options=options, flags=flags(request, words=("key", "state")))
+    call = calls.Read(
+        id=job_id, options=options, flags=flags(request, words=("state",)) | {"key": key}
+    )
     return await read_response(request, await api.caller.call(runs.LIST, call))
 
 
