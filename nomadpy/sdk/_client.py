@@ -209,11 +209,14 @@ class Client(BaseClient):
         timeout: timedelta | None = DEFAULT_TIMEOUT,
         **options: Unpack[RunOptions],
     ) -> Run:
-        """Start a run of a parameterized job, and return it once it has finished. Raises like `wait_run`."""
+        """Start a run of a parameterized job, and return it once it has finished.
+
+        Raises like `wait_run`, but IndefiniteError if the run has started and cannot be read.
+        """
         job_path(job_id)
         deadline = Deadline(timeout)
         run = _runs.submit(self._transport, job_id, options, _runs.block_s(deadline))
-        return _runs.wait(self._transport, run, deadline, check=check)
+        return _runs.wait_after_submit(self._transport, run, deadline, check=check)
 
     def start_run(self, job_id: str, **options: Unpack[RunOptions]) -> Run:
         """Upload the inputs and start a run, without waiting."""

@@ -19,7 +19,15 @@ from nomadpy.models.jobs.run import SUCCEEDED, Run, RunInstance, RunRequest, Run
 from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
 from nomadpy.models.jobs.run_outputs import RunOutput
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.runtime.errors import ConflictError, NomadError, UnreachableError, ValidationError
+from nomadpy.runtime.errors import (
+    ConflictError,
+    DefiniteError,
+    IndefiniteError,
+    NomadError,
+    NotFoundError,
+    UnreachableError,
+    ValidationError,
+)
 from nomadpy.runtime.printable import printable
 from nomadpy.sdk._cancellation import CURRENT, CancelScope, Deadline
 from nomadpy.sdk._constructors import nanoseconds
@@ -160,6 +168,18 @@ def wait(transport: Transport, run: Run | str, deadline: Deadline, *, check: boo
     return run
 
 
+def wait_after_submit(transport: Transport, run: Run, deadline: Deadline, *, check: bool) -> Run:
+    """Like `wait`, for an operation that started the run. A DefiniteError would tell its caller to start another."""
+    try:
+        return wait(transport, run, deadline, check=check)
+    except DefiniteError as error:
+        raise IndefiniteError(
+            f"Run {run.id} was started, but its result is unknown, so check before you repeat it. {error}",
+            status=error.status,
+            run_id=run.id,
+        ) from error
+
+
 def failure_of(run: Run) -> RunFailedError:
     """Return the error for a run that did not succeed."""
     outcome = {"timed_out": "timed out", "failed": "failed"}.get(run.state, f"was {run.state}")
@@ -185,7 +205,7 @@ def map_runs(
     pending: deque[Run] = deque()
 
     def oldest() -> Run:
-        run = wait(transport, pending[0], Deadline(timeout), check=check)
+        run = wait_after_submit(transport, pending[0], Deadline(timeout), check=check)
         pending.popleft()
         return run
 
@@ -217,7 +237,7 @@ def _cancel_all(transport: Transport, pending: deque[Run]) -> None:
     try:
         while pending:
             # The newest goes first, or each cancellation would start the next in the queue.
-            with contextlib.suppress(ConflictError):
+            with contextlib.suppress(ConflictError, NotFoundError):
                 transport.call(partial(runs.cancel_run, run_id=pending[-1].id))
             pending.pop()
     except NomadError as error:

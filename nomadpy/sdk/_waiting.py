@@ -11,6 +11,7 @@ from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.run import Run
 from nomadpy.models.replies import JobVersionsResponse
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -32,6 +33,10 @@ _Polls = Iterator[tuple[JobHealth, bool]]
 
 def job_path(job_id: str) -> str:
     """Return a job's route. Raises ValidationError."""
+    if isinstance(job_id, Run):
+        raise ValidationError(
+            "This method takes a job's ID. For a run, use one such as wait_run()."
+        )
     if not isinstance(job_id, str) or not job_id:
         raise ValidationError("Pass the job's ID as a nonempty string, such as job.id.")
     return f"/v1/job/{escaped(job_id)}"
