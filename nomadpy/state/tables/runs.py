@@ -118,7 +118,7 @@ def opened(
     request: RunRequest | None,
     previous: StoredRun | None,
     *,
-    interpolates: bool,
+    interpolates: bool = False,
 ) -> StoredRun:
     """Return a new run of a stored job. It keeps the `previous` attempt's results for the indexes that the job skips.
 
