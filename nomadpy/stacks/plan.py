@@ -178,7 +178,7 @@ class StackPlan:
                 details += diff_lines(msgspec.to_builtins(change.diff), whole=verbose)
             elif change.diff is not None:
                 details = [*summarize(change.diff, is_compose=True), *details]
-            details += self.forecast.notes(change.job)
+            details += self.forecast.notes(change.job, change.action)
             lines.append(f"  {change.job}: {change.action}")
             lines += [f"    {line}" for line in details if line.strip()]
         return each_line([*lines, *self.describe_order(), *self.forecast.summary()])

@@ -306,7 +306,7 @@ class Deployer:
             return ""
         settings = self._client.settings
         if history.is_current(target):
-            if self.release and self.release.reverts and self.release.phase == "done":
+            if self.release and self.release.reverts and self.release.has_result:
                 return ""  # The release's notes say how its revert ended.
             if not history.is_reverting(target):
                 return f"Every service of release {target.number} is back on that release."

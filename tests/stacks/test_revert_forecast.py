@@ -41,3 +41,9 @@ def plan_with(reply):
 )
 def test_a_plan_says_only_what_the_servers_predict(describe, reply, last_line):
     assert describe(plan_with(reply)).endswith(last_line)
+
+
+def test_a_plan_does_not_speak_of_reverting_an_unchanged_service():
+    plan = plan_with({"NotReverted": {"shop-web": "its volumes have changed"}})
+    plan.changes[:] = [JobChange("shop-web", "unchanged", [])]
+    assert "keeps an earlier release's changes even if this one fails" in plan.describe()

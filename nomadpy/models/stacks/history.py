@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -98,17 +98,23 @@ def add_release(
     description: str = "",
     *,
     may_repeat: bool = False,
+    changed: Collection[str] | None = None,
 ) -> None:
-    """Append a release, if it differs from the last one or `may_repeat`. The last good release is never dropped."""
+    """Append a release, if it differs from the last one or `may_repeat`. The last good release is never dropped.
+
+    changed: the jobs that differ from what runs, if that may not be the last release.
+    """
     entries = {job["ID"]: JobRelease(job["JobModifyIndex"], digest(job)) for job in jobs}
     last = record.releases[-1] if record.releases else Release(0, 0, "", "", {})
     images = _record_pins(record, jobs)
     if same_jobs(last.jobs, entries) and not may_repeat:
         last.images = images
         return
+    if changed is None:
+        changed = _changed(last.jobs, entries)
     parts = {
         "added": sorted(entries.keys() - last.jobs.keys()),
-        "changed": _changed(last.jobs, entries),
+        "changed": sorted(last.jobs.keys() & changed),
         "removed": sorted(last.jobs.keys() - entries.keys()),
     }
     summary = "; ".join(
@@ -116,7 +122,9 @@ def add_release(
         for verb, ids in parts.items()
         if ids
     )
-    summary = summary or f"retry of {last.number}"
+    summary = (
+        f"retry of {last.number}" if same_jobs(last.jobs, entries) else summary or "no changes"
+    )
     record.releases.append(
         Release(last.number + 1, now_ns, SUBMITTED, description or summary, entries, images)
     )

@@ -19,6 +19,8 @@ SCALING_FORMAT = 15
 """The log format that has `StackRelease.is_scaling`."""
 OVERLAP_FORMAT = 15
 """The log format that has `StoredRelease.overlapped`."""
+KNOWN_FAILURES_FORMAT = 15
+"""The log format that has `Baseline.known_failures`."""
 WATCH_S = 180
 """How long the requests and crashes of a deployed release can still fail it."""
 
@@ -159,6 +161,7 @@ class Baseline(Wire, frozen=True, kw_only=True):
     - bystanders: the healthy jobs that it does not change.
     - served_urls: the checked URLs that did not return a client error either.
     - steady_jobs: the jobs that it changes or adds, and that were not crashing.
+    - known_failures: the node IDs and names of the dependencies that were already failing. It is unset if there were none.
     """
 
     traffic: dict[str, TrafficBaseline] = _empty()
@@ -166,6 +169,7 @@ class Baseline(Wire, frozen=True, kw_only=True):
     bystanders: tuple[str, ...] = ()
     served_urls: tuple[str, ...] = ()
     steady_jobs: tuple[str, ...] = ()
+    known_failures: tuple[tuple[str, str], ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Fallback(Wire, frozen=True, kw_only=True):
@@ -216,6 +220,12 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
     def shares_failure_with(self) -> list[OverlappedRelease]:
         """The overlapped releases that have failed along with this one, which returns to an earlier release."""
         return [entry for entry in self.overlapped or () if entry.number > self.fallback.number]
+
+    @property
+    def has_evidence_to_watch(self) -> bool:
+        """Whether any requests or crashes could fail it after its rollout."""
+        baseline = self.baseline
+        return bool(self.release.checked_urls or baseline.traffic or baseline.steady_jobs)
 
     @property
     def blames_own_changes(self) -> bool:

@@ -17,14 +17,17 @@ from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.image_pins import PIN_KEY, pin_of, pins_of, registry_tag
+from nomadpy.models.jobs.health import FAILED, FAILING, FAILING_REQUESTS
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.stacks.history import Release
+from nomadpy.models.stacks.verdict import describe_health
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.history import History
+from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.operations.status import require_history
+from nomadpy.stacks.operations.status import require_history, without_job_versions
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.release_files import edited_variables, imported_paths
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
@@ -40,7 +43,7 @@ def plan_rollback(
     prune: bool = False,
     lock: DeployLock | None = None,
 ) -> StackPlan | None:
-    """Return the plan, or None if the stack is already there. number: defaults to the previous good release."""
+    """Return the plan, or None if the stack is already there and works. number: defaults to the previous good release."""
     state, known = require_history(client, name)
     if lock:
         lock.acquire(state.namespace, state.name)
@@ -63,16 +66,31 @@ def plan_rollback(
         )
     if not (jobs or known.unfinished.rollback_to or (added and prune)):
         exception = f", not counting {', '.join(sorted(skipped))}" if skipped else ""
-        client.report(
+        text = (
             f'Stack "{state.name}" is already on release {target.number}{exception}. To choose an earlier one, '
             f"run: {_history_hint(client, state)}"
         )
+        if problems := _failing_services(client, state):
+            raise CliError(each_line([*problems, text]))
+        client.report(text)
         return None
     if known.unfinished.rollback_to and target is known.rollback_target():
         client.report("Resuming an interrupted rollback.")
     client.report(f'Rolling back stack "{state.name}" to release {target.number}.')
     scope = Scope(prune, state.jobs.keys() - set(added), rollback_to=target.number, lock=lock)
     return plan_stack(client, state, Stack(state.name, jobs, [], []), scope)
+
+
+def _failing_services(client: Client, state: StackState) -> list[str]:
+    """Describe the services whose requests fail, or that are down because they crash."""
+    problems = []
+    for job in stack_jobs(client, state.name, state.namespace):
+        if job.type != "service" or (health := job.health) is None:
+            continue
+        is_down = health.state in (FAILING, FAILED) and health.running < health.desired
+        if is_down or health.reason_code == FAILING_REQUESTS:
+            problems.append(f"{without_job_versions(describe_health(job.id, health))}.")
+    return problems
 
 
 def _jobs_to_restore(

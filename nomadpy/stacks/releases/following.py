@@ -48,7 +48,8 @@ class ReleaseFollower:
         previous = None
         for release in watch_release(self._client, self._namespace, self._release_id):
             self._explain_failure(release)
-            can_leave = release.has_result and not self._rollout.waits_for_watch
+            waits_for_watch = self._rollout.waits_for_watch and not release.failure
+            can_leave = release.has_result and not waits_for_watch
             if can_leave or release.phase == "done":
                 break
             if release == previous:

@@ -16,10 +16,13 @@ class RevertForecast(NamedTuple):
     staying: dict[str, str]
     obstacle: str = ""
 
-    def notes(self, job_id: str) -> list[str]:
-        """Return the plan's lines for one job."""
-        reason = self.staying.get(job_id)
-        return [f"is not reverted if the release fails, because {reason}"] if reason else []
+    def notes(self, job_id: str, action: str = "") -> list[str]:
+        """Return the plan's lines for one job. action: what the plan does to it."""
+        if not (reason := self.staying.get(job_id)):
+            return []
+        if action == "unchanged":
+            return [f"keeps an earlier release's changes even if this one fails, because {reason}"]
+        return [f"is not reverted if the release fails, because {reason}"]
 
     def summary(self) -> list[str]:
         """Return the plan's lines for the whole release."""

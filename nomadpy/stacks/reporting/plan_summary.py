@@ -27,7 +27,7 @@ def describe_services(plan: StackPlan, *, is_brief: bool = False) -> str:
         lines.append(f"{_SIGNS.get(change.action, '~')} {name}: {change.action}")
         details = summarize(change.diff, is_compose=is_compose) if change.diff else []
         lines += [f"    {line}" for line in (*details, *change.notes, *change.losses)]
-        lines += [f"    {line}" for line in plan.forecast.notes(change.job)]
+        lines += [f"    {line}" for line in plan.forecast.notes(change.job, change.action)]
     if is_brief and not plan.state.jobs and all(map(_is_plain_creation, plan.changes)):
         lines = [f"{lines[0]} create {in_sentence(names)}."]
     return each_line([*lines, *plan.describe_order(), *plan.forecast.summary()])

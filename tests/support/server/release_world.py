@@ -115,10 +115,10 @@ class App:
         await self.submit(*specs, **fields)
         return await self.result()
 
-    async def history(self):
-        """Return the statuses that every version of the CLI reads."""
+    async def history(self, field="status"):
+        """Return a field of the entries that every version of the CLI reads."""
         variable = await self.world.get(variables.GET, "nomad/jobs/~stack-app")
-        return [entry["status"] for entry in json.loads(variable["Items"]["record"])["releases"]]
+        return [entry[field] for entry in json.loads(variable["Items"]["record"])["releases"]]
 
 
 def _config(alloc):

@@ -14,6 +14,7 @@ from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.network.requests import ServiceRequests
 from nomadpy.models.stacks.history import DEPLOYED
 from nomadpy.models.stacks.release import (
+    KNOWN_FAILURES_FORMAT,
     WATCH_S,
     Baseline,
     StackRelease,
@@ -24,6 +25,7 @@ from nomadpy.models.stacks.trial import TRIALS_FORMAT, Trial
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.crashes import is_steady
 from nomadpy.server.applications.releases.judging import (
+    BASELINE_REQUESTS,
     serves,
     traffic_baseline,
     with_earlier_errors,
@@ -36,6 +38,7 @@ from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
 from nomadpy.server.applications.releases.trials.planning import plan_trials
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.workloads.health.failing_dependencies import node_failures
 from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -76,6 +79,8 @@ async def with_baseline(
         row = _inherit(row, inherited)
     if previous:
         row = _with_overlapped_jobs(row, previous)
+    if previous and any(entry.id == previous.release.id for entry in row.overlapped or ()):
+        row = _with_overlapped_requests(row, previous)
     if release.rollback_to:
         # An earlier version lacks the pages that were added since.
         row = replace(row, baseline=replace(row.baseline, served_urls=()))
@@ -124,6 +129,9 @@ async def _measure(
         served_urls=tuple(url for url, seen in statuses.items() if serves(seen)),
         steady_jobs=_steady_jobs(row, state),
     )
+    failures = {(node.id, failure.name) for node, failure in node_failures(state)}
+    if failures and services.core.log_format() >= KNOWN_FAILURES_FORMAT:
+        baseline = replace(baseline, known_failures=tuple(sorted(failures)))
     urls = tuple(url for url, seen in statuses.items() if works(seen))
     return replace(row.updated(checked_urls=urls), baseline=baseline, trials=trials)
 
@@ -152,6 +160,17 @@ def _with_overlapped_jobs(row: StoredRelease, previous: StoredRelease) -> Stored
     return replace(
         row, baseline=replace(row.baseline, steady_jobs=steady_jobs, bystanders=bystanders)
     )
+
+
+def _with_overlapped_requests(row: StoredRelease, previous: StoredRelease) -> StoredRelease:
+    """Judge requests as the overlapped release's watch did, or the errors that it has begun to cause would count as usual."""
+    traffic = {
+        name: _with_earlier_paths(earlier, row.baseline.traffic.get(name, earlier))
+        for name, earlier in previous.baseline.traffic.items()
+        if earlier.requests >= BASELINE_REQUESTS
+    }
+    inherited = Baseline(traffic=traffic, served_urls=previous.baseline.served_urls)
+    return _inherit(row, replace(previous, baseline=inherited))
 
 
 def _for_older_servers(row: StoredRelease) -> StoredRelease:

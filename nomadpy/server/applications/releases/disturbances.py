@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from nomadpy.models import gotime
-from nomadpy.models.allocations.allocation import alloc_index
+from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.cluster.alerts import FAULT
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs.job import Job
@@ -22,14 +22,17 @@ RECOVERY_NS = 30 * SECOND
 """How long an application gets to recover once a disturbance has ended."""
 
 
-def disturbance(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
-    """Return a clause that completes "while ...", or ""."""
+def disturbance(
+    row: StoredRelease, state: Snapshot, now_ns: int, working: Sequence[Allocation] = ()
+) -> str:
+    """Return a clause that completes "while ...", or "". working: the old instances, if they do better than the new ones."""
     namespace = row.release.namespace
     job_ids = {*row.baseline.bystanders, *(step.job_id for step in row.release.services)}
     if _has_fault(state, namespace, job_ids, now_ns):
         return "a fault test was running"
     jobs = filter(None, (state.job(namespace, job_id) for job_id in sorted(job_ids)))
-    return next((text for job in jobs for text in _host_trouble(row, state, job, now_ns)), "")
+    troubles = (text for job in jobs for text in _host_trouble(row, state, job, now_ns, working))
+    return next(troubles, "")
 
 
 def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
@@ -42,8 +45,10 @@ def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
             return f'"{job_id}", which the release did not change, was down'
     for step in release.services:
         job = state.job(release.namespace, step.job_id)
-        is_scaled = job is not None and job.job_modify_index != step.job_modify_index
-        if job and is_scaled and not any(group.count for group in job.task_groups or ()):
+        if job is None or step.is_migration:
+            continue
+        is_scaled = job.job_modify_index != step.job_modify_index
+        if is_scaled and not any(group.count for group in job.task_groups or ()):
             return f'"{job.id}" was scaled to zero'
     return ""
 
@@ -78,7 +83,12 @@ def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) 
     return False
 
 
-def _host_trouble(row: StoredRelease, state: Snapshot, job: Job, now_ns: int) -> Iterator[str]:
+def _host_trouble(
+    row: StoredRelease, state: Snapshot, job: Job, now_ns: int, working: Sequence[Allocation]
+) -> Iterator[str]:
+    """A failing dependency explains nothing if the baseline was measured with it, or all working instances have it too."""
+    known_failures = row.baseline.known_failures or ()
+    working_nodes = {alloc.node_id for alloc in working}
     for alloc in state.allocs_by_job(job.namespace, job.id):
         if (node := state.node(alloc.node_id)) is None:
             continue
@@ -87,7 +97,9 @@ def _host_trouble(row: StoredRelease, state: Snapshot, job: Job, now_ns: int) ->
         is_unreplaced = alloc.modify_time > row.release.submit_time and not alloc.next_allocation
         is_lost = alloc.client_status in ("lost", "unknown") and (is_recent or is_unreplaced)
         for failure in current_failures(node) if is_live or is_lost else ():
-            if failure.hides(alloc) or failure.impairs_alloc(alloc) or failure.impairs_job(job):
+            is_harmless = (node.id, failure.name) in known_failures or working_nodes == {node.id}
+            impairs = failure.impairs_alloc(alloc) or failure.impairs_job(job)
+            if failure.hides(alloc) or (impairs and not is_harmless):
                 yield failure.on(node)
         if is_lost or (is_live and (node.status != "ready" or is_suspect(node))):
             yield f'node "{node.name}" was unreachable'

@@ -45,7 +45,9 @@ def draft(
     """Return a release whose jobs are all waiting."""
     jobs = {job_id: entry.job for job_id, entry in staged.items()}
     current = {job.id: job for job in stack_jobs(state, release.namespace, release.stack)}
-    migrations = {job_id for job in jobs.values() for job_id in migrations_of(job)}
+    # A rollback has only the jobs that differ, but the others need their migrations too.
+    dependents = current | jobs if request.rollback_to else jobs
+    migrations = {job_id for job in dependents.values() for job_id in migrations_of(job)}
     steps = [_step(job, state, is_migration=job.id in migrations) for job in jobs.values()]
     if request.rollback_to:
         # A migration that stays as it is can still hold up the rollback, if it has failed.
@@ -77,15 +79,16 @@ def numbered(
             jobs[job_id] = replace(staged.job, job_modify_index=state.index + 1)
     abandon_after(history, release.rollback_to)
     description = f"rollback to {release.rollback_to}" if release.rollback_to else ""
-    is_changed = any(step.changed for step in release.services)
+    changed = [step.job_id for step in release.services if step.changed]
+    follows_failure = any(entry.status == FAILED for entry in history.releases[-1:])
     # Deploying a reverted release again changes what runs, so it gets a line of its own.
-    may_repeat = is_changed and any(entry.status == FAILED for entry in history.releases[-1:])
     add_release(
         history,
         list(map(job_document, jobs.values())),
         release.submit_time,
         description,
-        may_repeat=may_repeat,
+        may_repeat=follows_failure and bool(changed),
+        changed=changed if follows_failure else None,
     )
     entry = history.releases[-1]
     was_deployed = entry.status == DEPLOYED
@@ -94,7 +97,7 @@ def numbered(
     row = replace(
         row.updated(number=entry.number, history_time=entry.time_ns), was_deployed=was_deployed
     )
-    if previous and previous.release.history_time == entry.time_ns and not is_changed:
+    if previous and previous.release.history_time == entry.time_ns and not changed:
         # Running `up` again neither changes who made the release, nor ends its watch.
         row = row.updated(origin=previous.release.origin)
         if previous.release.phase != "done" or previous.release.rollback_to:
@@ -116,7 +119,7 @@ def with_overlapped(
     if earlier.history_time == release.history_time and row.was_deployed:
         return replace(row, overlapped=previous.overlapped) if earlier.phase == "watch" else row
     candidates = list(previous.overlapped or ())
-    if earlier.phase == "watch":
+    if earlier.phase == "watch" and earlier.status == DEPLOYED:
         candidates.append(
             OverlappedRelease(
                 id=earlier.id,

@@ -56,6 +56,7 @@ class EvidenceCollector:
         """Query the nodes if that is due."""
         release = row.release
         if release.phase == "revert":
+            self._since_s = 0
             return Evidence()
         trials = await self._trials.advance(row)
         if trials.trials or _is_still_updating(row, self._core.snapshot()):
@@ -80,7 +81,12 @@ class EvidenceCollector:
             self._since_s = 0
             # The release gets no blame, but it is not deployed either while its URLs fail.
             is_conclusive = release.phase == "watch" or not is_in_doubt
-            return Evidence(is_conclusive, disturbance=other_cause if is_in_doubt else outside)
+            note = f"The release's requests and crashes were not judged while {other_cause}."
+            return Evidence(
+                is_conclusive,
+                disturbance=other_cause if is_in_doubt else outside,
+                notes=(note,) if row.has_evidence_to_watch else (),
+            )
         failures = (url_failure, *(judge.failure for judge in self._traffic.values()))
         if reason := next(filter(None, failures), ""):
             return Evidence(failure=ReleaseFailure(cause="requests", reason=reason))
@@ -203,7 +209,7 @@ class EvidenceCollector:
 def _is_still_updating(row: StoredRelease, state: Snapshot) -> bool:
     """Until then, errors can come from a restart, or from old code on a new schema. A worker can take hours to stop."""
     release = row.release
-    unfinished = {step.job_id for step in release.services if step.state != "ready"}
+    unfinished = {step.job_id for step in release.steps if step.state != "ready"}
     return bool(
         unfinished
         and unfinished - workers_among(stack_jobs(state, release.namespace, release.stack))

@@ -28,7 +28,8 @@ BAD_INTERVALS = 4
 _INTERVAL_S = 2
 _INTERVAL_REQUESTS = 10
 _INTERVAL_ERRORS = 3
-_BASELINE_REQUESTS = 20
+BASELINE_REQUESTS = 20
+"""With fewer requests than this, the earlier error ratio is unknown."""
 _PATH_REQUESTS = 10
 """How many requests show how a path behaves."""
 _TELLING_REQUESTS = 100
@@ -111,7 +112,7 @@ def has_too_many_errors(baseline: TrafficBaseline, requests: int, errors: int) -
     doubled = 2 * before + _RATIO_MARGIN
     halfway_to_all = (1 + before + _RATIO_MARGIN) / 2
     limit = min(doubled, halfway_to_all)
-    if baseline.requests < _BASELINE_REQUESTS:
+    if baseline.requests < BASELINE_REQUESTS:
         limit = max(limit, _UNKNOWN_RATIO_LIMIT)
     return errors >= max(_INTERVAL_ERRORS, limit * max(requests, errors))
 
@@ -269,9 +270,7 @@ class TrafficJudge:
                 streak = self._streaks[path] = streak._replace(errors=streak.errors + count.errors)
                 has_lasted = now_s - streak.since_s >= _PATH_FAILING_S
                 if has_lasted and streak.errors >= max(_PATH_REQUESTS, one_visitor + 1):
-                    self.failure = (
-                        f"{path} worked before, but its last {streak.errors} requests failed"
-                    )
+                    self.failure = f"{path} rarely had server errors before, but its last {streak.errors} requests failed"
 
     def _is_bad(self, counts: Mapping[tuple[str, str], _Count]) -> bool:
         total = counts["total", ""]

@@ -144,7 +144,8 @@ class ReleaseKeeper(Duty):
             if broken:
                 raise ValidationError(format_errors(broken))
         has_result = release.status != before.release.status
-        record = self._record(step.row) if has_result and release.number else None
+        changes_history = has_result or step.row.fallback != before.fallback
+        record = self._record(step.row) if changes_history and release.number else None
         await self._core.propose(command_for(self._core, state, step, record))
         if has_result:
             log.info(

@@ -1,6 +1,7 @@
 """Decide a release's next step. Pure.
 
 A release is rolled out, verified and then watched. A failure in any of those phases can start a revert, which happens once.
+If that returns to a release whose watch this one took over, the watch resumes, and can revert that release in turn.
 """
 
 from __future__ import annotations
@@ -95,6 +96,8 @@ def start_jobs(row: StoredRelease, observed: Observed) -> Step:
 def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Step:
     """End a release, and begin to revert it if it is to blame."""
     release = row.release
+    if release.failure and release.phase == "watch":
+        return _fail_after_revert(row, release.failure, failure, observed)
     steps = (
         replace(step, state="failed") if step.job_id == failure.job_id else step
         for step in release.steps
@@ -104,11 +107,29 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
         note = f"The return to release {release.reverts_to} failed too. {failure.reason}."
         return Step(row.updated(phase="done", notes=(*release.notes, note)))
     row = row.updated(phase="done", status=FAILED, failure=failure)
-    row = _with_shared_blame(row, failure, observed)
+    suspects = _suspects(row, failure, observed)
+    if suspects.isdisjoint(row.fallback.digests):
+        row = _with_shared_blame(row, suspects)
     is_own_change = failure.job_id in row.fallback.digests and not row.was_deployed
     if not (is_own_change or row.blames_own_changes):
         return Step(row)
+    return _revert(row, observed)
+
+
+def _fail_after_revert(
+    row: StoredRelease, first: ReleaseFailure, failure: ReleaseFailure, observed: Observed
+) -> Step:
+    """End a resumed watch. This release's changes are gone, so only an overlapped release can be to blame."""
+    reason = f"{first.reason}. After the return to release {row.fallback.number}: {failure.reason}"
+    row = row.updated(phase="done", failure=replace(failure, reason=reason))
+    blamed = _with_shared_blame(row, _suspects(row, failure, observed))
+    return Step(row) if blamed == row else _revert(blamed, observed)
+
+
+def _revert(row: StoredRelease, observed: Observed) -> Step:
     row = plan_revert(row, observed.state)
+    if row.release.phase != "revert":
+        return Step(row)
     # Otherwise, a job whose revert fails would revert itself again, to the version that failed first.
     withdrawn = [
         version
@@ -120,22 +141,23 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
     return Step(row, withdrawn=withdrawn)
 
 
-def _with_shared_blame(
-    row: StoredRelease, failure: ReleaseFailure, observed: Observed
-) -> StoredRelease:
-    """Fall back past the overlapped release that last changed what fails, unless this release has changed that too."""
-    release = row.release
+def _suspects(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> set[str]:
+    """Return the jobs whose changes could have caused a failure."""
     if failure.job_id:
-        suspects = {failure.job_id}
-    elif failure.cause == "requests":
-        jobs = [job for job, _ in _jobs(row, release.services, observed)]
-        migrations = {step.job_id for step in release.services if step.is_migration}
-        suspects = {job.id for job in jobs} - workers_among(jobs) - migrations
-    else:
-        return row
-    if not suspects.isdisjoint(row.fallback.digests):
-        return row
+        return {failure.job_id}
+    if failure.cause != "requests":
+        return set()
+    jobs = [job for job, _ in _jobs(row, row.release.services, observed)]
+    migrations = {step.job_id for step in row.release.services if step.is_migration}
+    return {job.id for job in jobs} - workers_among(jobs) - migrations
+
+
+def _with_shared_blame(row: StoredRelease, suspects: set[str]) -> StoredRelease:
+    """Fall back past the overlapped release that last changed one of the suspects."""
+    release = row.release
     for entry in reversed(row.overlapped or ()):
+        if entry in row.shares_failure_with:
+            continue
         if changed := ", ".join(sorted(suspects.intersection(entry.jobs))):
             note = f"Release {entry.number}, which changed {changed}, was still being watched, so it has failed too."
             return replace(row.updated(notes=(*release.notes, note)), fallback=entry.fallback)
@@ -149,7 +171,7 @@ def _with_findings(row: StoredRelease, evidence: Evidence) -> StoredRelease:
         notes.append(_OUTAGE_NOTE)
         baseline = replace(row.baseline, traffic={}, served_urls=(), steady_jobs=())
         row = replace(row.updated(checked_urls=()), baseline=baseline)
-    if evidence.slowness and not row.slowness and row.release.phase == "watch":
+    if evidence.slowness and not row.slowness and row.release.status == DEPLOYED:
         notes.append(f"It is slower than the previous release: {evidence.slowness}.")
         row = replace(row, slowness=evidence.slowness)
     row = row.updated(notes=tuple(dict.fromkeys(notes)))
@@ -243,7 +265,12 @@ def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:
     if release.phase == "revert":
         names = ", ".join(step.job_id for step in release.reverts if not step.skipped)
         notes = [f"The cluster returned {names} to release {release.reverts_to}."] if names else []
-        return Step(row.updated(phase="done", notes=(*notes, *release.notes)))
+        notes += release.notes
+        if not _resumes_watch(row, observed.now_ns):
+            return Step(row.updated(phase="done", notes=tuple(notes)))
+        notes.append(f"The watch of release {release.reverts_to} resumed after that revert.")
+        until_ns = observed.now_ns + WATCH_S * SECOND
+        return Step(row.updated(phase="watch", notes=tuple(notes), watch_until=until_ns))
     restarts = {
         alloc.id: restarts_of(alloc)
         for step in release.services
@@ -251,6 +278,19 @@ def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:
         if restarts_of(alloc)
     }
     return Step(replace(row.updated(phase="verify"), restarts=restarts))
+
+
+def _resumes_watch(row: StoredRelease, now_ns: int) -> bool:
+    """Whether a revert has restored all of a release that has yet to pass its watch, or that may share the failure."""
+    release = row.release
+    reverted = {step.job_id for step in release.reverts}
+    updated = {step.job_id for step in release.services if step.changed and step.index}
+    fails_requests = release.failure is not None and release.failure.cause == "requests"
+    is_unproven = any(
+        entry.number == release.reverts_to and (fails_requests or entry.watch_until > now_ns)
+        for entry in row.overlapped or ()
+    )
+    return is_unproven and updated <= reverted and row.has_evidence_to_watch
 
 
 def _verify(row: StoredRelease, observed: Observed) -> Step:
@@ -293,7 +333,7 @@ def _verify(row: StoredRelease, observed: Observed) -> Step:
         return Step(row.updated(phase="done", status=FAILED, failure=failure))
     if not is_verified:
         return Step(row)
-    if not (release.checked_urls or row.baseline.traffic or row.baseline.steady_jobs):
+    if not row.has_evidence_to_watch:
         return Step(row.updated(phase="done", status=DEPLOYED))
     until_ns = release.watch_until or observed.now_ns + WATCH_S * SECOND
     return Step(row.updated(phase="watch", status=DEPLOYED, watch_until=until_ns))

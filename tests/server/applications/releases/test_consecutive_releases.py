@@ -82,3 +82,56 @@ async def test_the_traffic_before_a_reverted_release_judges_the_next_one(kind, s
         running.has_visitors = True
         running.error_ratio = usual_ratio
         assert (await running.wait()).status == status
+
+
+@pytest.mark.parametrize(
+    ("second", "third", "history", "version"),
+    [("fails-later", "good", ["failed", "failed"], 1), ("good", "bad", ["deployed", "failed"], 2)],
+)
+async def test_a_revert_that_does_not_end_the_errors_goes_back_further(
+    second, third, history, version
+):
+    async with site() as running:
+        await running.up(*application(1, "good", "own-proxy", 1))
+        web, worker, proxy = application(2, second, "own-proxy", 1)
+        await running.up(web, worker, proxy)
+        config = proxy["TaskGroups"][0]["Tasks"][0]["Config"]
+        config |= {"version": 3} if third == "good" else {"version": 3, "kind": "fails-later"}
+        await running.up(web, worker, proxy, until="done")
+        assert await running.app.history() == ["deployed", *history]
+        assert sorted(running.app.running()) == [
+            ("proxy", 0),
+            ("web", version),
+            ("worker", version),
+        ]
+
+
+async def test_a_failed_release_does_not_end_the_watch_of_the_previous_one():
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        await running.up(*stack_of(GOOD, CRASHING))
+        release = await running.up(*stack_of((3, "5xx"), CRASHING), until="done")
+        assert await running.app.history() == ["deployed", "failed", "failed"]
+        assert running.running() == {"web": [1], "worker": [1]}
+        assert 'After the return to release 2: Job "worker" crashed' in release.failure.reason
+
+
+async def test_the_history_names_only_what_a_release_changed_after_a_revert():
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        await running.up(*stack_of((2, "5xx"), GOOD), until="done")
+        await running.up(*stack_of(GOOD, NEWER))
+        assert (await running.app.history("description"))[-1] == "changed worker"
+
+
+@pytest.mark.parametrize("is_whole_site", [True, False])
+async def test_errors_that_began_under_a_watched_release_are_no_baseline(is_whole_site):
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        await asyncio.sleep(30)
+        running.has_visitors = not is_whole_site
+        await running.up(*stack_of(NEWER, GOOD))
+        running.error_ratio = 1 if is_whole_site else 0.3
+        await asyncio.sleep(4)
+        await running.up(*stack_of(NEWER, NEWER), until="done")
+        assert await running.app.history() == ["deployed", "failed", "failed"]

@@ -14,6 +14,7 @@ from nomadpy.models.nodes.dependencies import (
     FAILING,
     NETWORKS,
     PROXY_PORTS,
+    ROUTES,
     DependencyFailure,
     attribute_of,
 )
@@ -22,6 +23,7 @@ from nomadpy.rpc.methods import jobs, nodes
 from nomadpy.server.applications.releases.disturbances import stopped_service
 from nomadpy.state.tables.releases import newest
 from tests.support.server.network_world import PLUGINS
+from tests.support.server.release_site import application, site
 from tests.support.server.release_world import App, service, stack, web
 
 DOWN = '"db", which the release did not change, was down'
@@ -135,3 +137,38 @@ async def test_a_release_gets_its_own_verdict_while_its_node_is_drained(fails, s
             await other.obey()
         assert (app.release.phase, app.release.status) == ("done", status)
         assert (app.running(), other.running()) == ([], [("web", version), ("worker", version)])
+
+
+async def break_dependency(app):
+    failure = DependencyFailure(name="it", stage=FAILING, summary="it is down", scopes=(ROUTES,))
+    attributes = app.world.state.node(app.node.id).attributes
+    await app.node.register(attributes=attributes | attribute_of([failure]))
+
+
+@pytest.mark.parametrize("kind", ["fails-later", "crashing-worker"])
+async def test_a_dependency_that_was_already_failing_excuses_nothing(kind):
+    async with site() as running:
+        await running.up(*application(1, "good", "one-replica", 1))
+        await break_dependency(running.app)
+        release = await running.up(*application(2, kind, "one-replica", 1), until="done")
+        assert (release.status, running.running()) == ("failed", {"web": [1], "worker": [1]})
+
+
+async def test_a_dependency_that_the_old_instances_work_without_excuses_nothing():
+    async with site() as running:
+        await running.up(*application(1, "good", "one-replica", 2))
+        await asyncio.sleep(20)
+        await running.app.submit(*application(2, "one-path", "one-replica", 2))
+        await break_dependency(running.app)
+        release = await running.wait()
+        assert (release.status, running.running()) == ("failed", {"web": [1, 1], "worker": [1]})
+
+
+async def test_a_release_that_could_not_be_judged_says_so():
+    async with site() as running:
+        await running.up(*application(1, "good", "one-replica", 1))
+        await running.up(*application(2, "fails-later", "one-replica", 1))
+        await break_dependency(running.app)
+        release = await running.wait()
+        assert release.status == "deployed"
+        assert "were not judged while it is down on node" in release.notes[-1]

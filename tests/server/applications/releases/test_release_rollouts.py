@@ -292,12 +292,23 @@ async def test_a_url_fails_a_release_only_if_it_worked_before(monkeypatch, befor
 
 async def test_the_watch_outlasts_an_unchanged_up_and_goes_back_only_once(monkeypatch):
     async with routed(monkeypatch) as site:
-        for version in (2, 3, 3):
+        await site.up(web(2))
+        assert await watched(site) == ("deployed", 2)
+        for version in (3, 3):
             assert (await site.up(web(version))).status == "deployed"
         site.status = {2: 500, 3: 500}
         assert await watched(site) == ("failed", 2)
         assert await site.history() == ["deployed", "deployed", "failed"]
         assert not site.world.state.job_version("default", "web", 2).stable
+
+
+async def test_a_revert_to_a_release_that_was_still_watched_goes_back_further(monkeypatch):
+    async with routed(monkeypatch) as site:
+        for version in (2, 3, 3):
+            await site.up(web(version))
+        site.status = {2: 500, 3: 500}
+        assert await watched(site) == ("failed", 1)
+        assert await site.history() == ["deployed", "failed", "failed"]
 
 
 async def test_repeating_a_failed_release_that_stayed_does_not_make_it_good(monkeypatch):
@@ -385,3 +396,16 @@ async def test_deploying_a_reverted_release_again_gets_its_own_line_in_the_histo
         for spec in (web(1), web(2, fails=True), web(2, fails=True)):
             await app.up(spec)
         assert await app.history() == ["deployed", "failed", "failed"]
+
+
+async def test_a_rollback_skips_a_failed_migration_that_only_unchanged_services_need():
+    async with stack() as app:
+        await app.up(service("db", 1), migration(1), web(1, needs="migrate"))
+        broken = migration(2, fails=True)
+        await app.up(
+            service("db", 2),
+            broken,
+            web(2, needs="migrate", **{"AutoRevert": False, "ProgressDeadline": 600 * 10**9}),
+        )
+        release = await app.up(service("db", 1), rollback_to=1)
+        assert 'The rollback skipped "migrate"' in release.notes[0]

@@ -276,7 +276,7 @@ class _JobRunner:
             self.seems_worse = True
             if context.peers_are_updating:
                 return trial
-            if not disturbance(context.row, context.state, self._clock.now_ns()):
+            if not disturbance(context.row, context.state, self._clock.now_ns(), old):
                 return _fail(trial, result.reason)
         self.seems_worse = False
         self.saw_outage |= context.is_alone and self._old_instances_fail(context)
