@@ -26,7 +26,8 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     """Selects the calls to fail.
 
     id_place: where the call must carry a request's ID, if anywhere. occurrence: which of the window's matching calls fails,
-    starting at 1, or 0 for all of them. failures: applied to those calls in rotation.
+    starting at 1, or 0 for all of them. failures: applied to those calls in rotation. awaits_id: whether calls match only
+    after a reply has brought a request's ID, because until then a worker is busy with earlier requests.
     """
 
     addresses: frozenset[str]
@@ -34,6 +35,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     label: str
     id_place: IdPlace = ""
     occurrence: int = 1
+    awaits_id: bool = False
     failures: tuple[str, ...]
 
 

@@ -21,6 +21,7 @@ class Window:
         self._markers = re.compile(markers) if markers else None
         self._exchanges = 0
         self._matches = 0
+        self._has_received_id = False
 
     def has_id(self, data: bytes) -> bool:
         """Return whether the bytes contain the ID of one of the window's requests."""
@@ -34,6 +35,8 @@ class Window:
     def update(self, exchange: Exchange, **changes: object) -> Exchange:
         """Return the exchange with these changes, and report them if it belongs to this window."""
         changed = replace(exchange, **changes)
+        if changed.window == self.number and changed.id_reply_ns:
+            self._has_received_id = True
         is_reported = changed.window == self.number and changed.number <= MAX_EXCHANGES
         if changed != exchange and is_reported:
             self._report(changed)
@@ -48,6 +51,8 @@ class Window:
         if not is_same_call or exchange.address not in rule.addresses:
             return ""
         if rule.id_place == "request" and not exchange.request_has_id:
+            return ""
+        if rule.awaits_id and not self._has_received_id:
             return ""
         self._matches += 1
         if rule.occurrence not in (0, self._matches):

@@ -15,6 +15,7 @@ from nomadpy.runtime.units import SECOND
 LOST = "lost-write"
 DUPLICATED = "duplicated-write"
 VIOLATED = "invariant"
+STALE = "stale-data"
 WRONG_BODY = "unexpected-body"
 HANG = "hang"
 STORM = "retry-storm"
@@ -51,6 +52,7 @@ class Attempt:
 
     ids: those of all its requests, including the ones that check the recovery. acknowledged: the successful writes among them.
     response, steps: why its first request failed, or "", and the calls that this request caused.
+    stale: a problem with the data that lasted until the next request, which may be a coincidence.
     """
 
     trial: Trial | None
@@ -60,6 +62,7 @@ class Attempt:
     steps: list[Step] = field(default_factory=list)
     is_injected: bool = False
     symptoms: list[Symptom] = field(default_factory=list)
+    stale: Symptom | None = None
 
 
 def resent(steps: Sequence[Step], recorded: Sequence[Step]) -> Counter[Call]:

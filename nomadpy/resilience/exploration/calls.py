@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import itertools
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -91,6 +92,14 @@ def steps_of(sightings: Iterable[Sighting], background: Collection[Call]) -> lis
         ordinals[call] += 1
         steps.append(Step(call, place, occurrences[call, place], ordinals[call], sighting))
     return sorted(steps, key=lambda step: step.time_ns)
+
+
+def follows_delivery(step: Step, recorded: Sequence[Step]) -> bool:
+    """Return whether a call has no ID, and its caller makes it only after receiving the ID, as with an acknowledgment."""
+    earlier = itertools.takewhile(lambda other: other.call != step.call, recorded)
+    return not step.id_place and any(
+        other.id_place == "reply" and other.call.caller == step.call.caller for other in earlier
+    )
 
 
 def waiting_calls(sightings: Iterable[Sighting]) -> set[Call]:

@@ -21,6 +21,7 @@ from nomadpy.resilience.exploration.attempts import (
     Recording,
     Symptom,
 )
+from nomadpy.resilience.exploration.calls import Step
 from nomadpy.resilience.exploration.judge import Judge
 from nomadpy.resilience.exploration.preview import Preview
 from nomadpy.resilience.exploration.relays import Relays
@@ -83,6 +84,7 @@ class Explorer:
         self._first_trials: dict[tuple[str, str], Trial] = {}
         self._is_invariant_informative: bool | None = None
         self._slow_recoveries: dict[str, dict[Trial, None]] = {}
+        self._stale_steps: set[tuple[str, Step | None]] = set()
         self._late_damage_s = max(scope.settle_s, scope.patience_s / 3)
         self._last_attempt_s = 0.0
         self._last_injection_s = 0.0
@@ -146,8 +148,11 @@ class Explorer:
     async def _record(self) -> None:
         scope, baseline = self._scope, Attempt(None)
         self.activity = "Checking the requests without faults"
+        cold_calls = {}
         for request in scope.requests:
+            await self._relays.begin()
             await self._warm_up(request, baseline)
+            cold_calls[request.name] = {seen.call for seen in self._relays.sightings.values()}
         await self._judge.observe(baseline)
         started_s = _CLOCK.monotonic()
         await self._require_clean_data()
@@ -165,6 +170,7 @@ class Explorer:
             self.report(f"{request.name} makes {counted(len(recording.steps), 'call')}.")
         await self._require_clean_data()
         self.exploration.background = sorted(self._runner.background)
+        self.exploration.add_cold_calls(cold_calls)
 
     async def _warm_up(self, request: Request, baseline: Attempt) -> None:
         """A service without a health check may still be starting, but a rejected request will not get better."""
@@ -275,10 +281,21 @@ class Explorer:
         return ""
 
     async def _try(self, trial: Trial, *, is_evidence: bool = False) -> Attempt:
+        """Try a failure. If the next request seems to repair the data, see whether time alone would have done so."""
+        attempt = await self._inject(trial, is_evidence=is_evidence, idle_s=self._scope.settle_s)
+        subject = trial.request, trial.step
+        if attempt.stale and subject not in self._stale_steps:
+            attempt = await self._inject(trial, is_evidence=True, idle_s=self._scope.patience_s)
+        if attempt.stale:
+            self._stale_steps.add(subject)
+            attempt.symptoms.append(attempt.stale)
+        return attempt
+
+    async def _inject(self, trial: Trial, *, is_evidence: bool, idle_s: float) -> Attempt:
         """Attempt a trial until its failure happens. After the previous failure, a circuit breaker may bypass the call."""
         count = 0
         while True:
-            attempt = await self._attempt(trial, is_evidence=is_evidence)
+            attempt = await self._attempt(trial, is_evidence=is_evidence, idle_s=idle_s)
             count += 1
             if self._judge.is_masked:
                 await self._unmask(attempt)
@@ -286,8 +303,11 @@ class Explorer:
             if attempt.is_injected or (count >= MAX_ATTEMPTS and _CLOCK.monotonic() > recovered_s):
                 return attempt
 
-    async def _attempt(self, trial: Trial, *, is_evidence: bool) -> Attempt:
-        """Try a failure, bring the application back, and check its data."""
+    async def _attempt(self, trial: Trial, *, is_evidence: bool, idle_s: float = 0.0) -> Attempt:
+        """Try a failure, bring the application back, and check its data.
+
+        idle_s: how long the data gets to become consistent before the next request, or 0 to skip that check.
+        """
         recording = self.exploration.recordings[trial.request]
         is_patient = is_evidence or self._judge.needs_quiet
         was_masked, losses = self._judge.is_masked, self._relays.losses
@@ -300,8 +320,15 @@ class Explorer:
         elif self._relays.losses > losses:
             # A relay that ends takes its connections with it, which is a second fault.
             attempt.is_injected = False
-        await self._recover(recording, attempt, is_patient=is_patient)
+        stale = None
+        if idle_s and attempt.is_injected and not trial.is_repeated:
+            # The checks must not meet the failure.
+            await self._relays.begin()
+            stale = await self._judge.await_consistency(attempt, idle_s)
+        is_prompt = await self._recover(recording, attempt, is_patient=is_patient or bool(stale))
         await self._judge.observe(attempt)
+        if stale and is_prompt and not await self._judge.await_consistency(attempt, 0):
+            attempt.stale = stale
         self._drop_known_symptoms(trial, attempt)
         self._last_attempt_s = _CLOCK.monotonic()
         if attempt.is_injected:
@@ -310,8 +337,8 @@ class Explorer:
         self.exploration.masked_attempts += was_masked
         return attempt
 
-    async def _recover(self, recording: Recording, attempt: Attempt, *, is_patient: bool) -> None:
-        """Restart a service that does not recover soon. Only a later attempt waits long enough to accuse it."""
+    async def _recover(self, recording: Recording, attempt: Attempt, *, is_patient: bool) -> bool:
+        """Return whether the application recovers soon, and otherwise restart it. Only a later attempt waits long enough to accuse it."""
         trial, timeout_s = attempt.trial, self._scope.settings.recovery_timeout_s
         assert trial is not None
         with_workers = is_patient or trial.is_repeated or bool(trial.step and trial.step.is_late)
@@ -320,7 +347,7 @@ class Explorer:
             recording, attempt, patience_s, with_workers=with_workers
         )
         if stuck is None:
-            return
+            return True
         if self._awaits_recovery:
             text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
             if trial.is_repeated and trial.step:
@@ -329,6 +356,7 @@ class Explorer:
         else:
             self._slow_recoveries.setdefault(stuck, {})[trial] = None
         await self._repair(recording, attempt, stuck)
+        return False
 
     async def _repair(self, recording: Recording, attempt: Attempt, stuck: str) -> None:
         callers = sorted({step.call.caller for step in recording.steps})
@@ -397,21 +425,38 @@ class Explorer:
         return self._judge.has_violated(repeat)
 
     async def _retry_hidden(self) -> None:
-        """If the invariant prints only its first few violations, repeat the attempts whose damage it may have left out."""
+        """If the invariant prints only its first or last few violations, repeat the attempts whose damage it may have left out."""
         violators = [a for a in self.exploration.attempts if self._judge.has_violated(a)]
         counts = Counter(attempt.trial for attempt in violators if attempt.trial)
         if self.exploration.error or not (self._is_invariant_informative and counts):
             return
         self.activity = "Checking that the invariant still shows new violations"
-        repeat = await self._try(max(counts, key=counts.__getitem__), is_evidence=True)
+        trial, shown = max(counts, key=counts.__getitem__), self._judge.violating_ids
+        if not await self._shows_violation(trial):
+            start = self.exploration.attempts.index(violators[0]) + 1
+        elif not shown <= self._judge.violating_ids and await self._displaces_violations(trial):
+            start = 0
+        else:
+            return
+        self._is_invariant_informative = False
+        await self._redeploy()
+        await self._try_each(self.exploration.discard_clean_attempts(start))
+        await self._repeat_suspects()
+
+    async def _shows_violation(self, trial: Trial) -> bool:
+        repeat = await self._try(trial, is_evidence=True)
         for wait_s in (self._scope.settle_s, self._late_damage_s):
             await self._review(wait_s)
             if self._judge.has_violated(repeat):
-                return
-        self._is_invariant_informative = False
-        await self._redeploy()
-        await self._try_each(self.exploration.discard_clean_attempts(after=violators[0]))
-        await self._repeat_suspects()
+                return True
+        return False
+
+    async def _displaces_violations(self, trial: Trial) -> bool:
+        """Return whether a new violation removes older ones from the output, after background work has had its time."""
+        await self._judge.await_repair(self._scope.patience_s)
+        shown = self._judge.violating_ids
+        await self._shows_violation(trial)
+        return not shown <= self._judge.violating_ids
 
     async def _redeploy(self) -> None:
         await self._conclude()

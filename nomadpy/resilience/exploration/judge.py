@@ -1,24 +1,35 @@
 """Check the stored writes and the invariant, and blame each problem on an attempt.
 
-No check waits for background work. A problem counts only if it is still there at the end, so all attempts share one wait.
+A problem counts if it is still there at the end, so all attempts share one wait for background work. `await_consistency`
+looks for the problems that a later request would hide.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from nomadpy.faults.chaos.invariant import Invariant
 from nomadpy.faults.chaos.ledger import CommandError, CommandLedger
-from nomadpy.resilience.exploration.attempts import DUPLICATED, LOST, VIOLATED, Attempt, Symptom
+from nomadpy.resilience.exploration.attempts import (
+    DUPLICATED,
+    LOST,
+    STALE,
+    VIOLATED,
+    Attempt,
+    Symptom,
+)
 from nomadpy.resilience.exploration.violations import MIN_CANARIES, Violations
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
 _CLOCK = SystemClock()
 _POLL_S = 0.5
+_FIRST_POLL_S = 0.1
 _CONCURRENCY = 4
+_MAX_DIAGNOSIS = 200
 _CHECKED_IDS = 3
 """An invariant with $CHAOS_ID runs for this many of an attempt's first requests, and for its last."""
 
@@ -36,6 +47,7 @@ class Judge:
         self._ever_stored: set[int] = set()
         self._removed_by: dict[int, Attempt] = {}
         self._diagnoses: dict[Attempt, str] = {}
+        self._canaries: dict[Attempt, int] = {}
         self._erased_by: dict[Attempt, Attempt] = {}
         self._erased_ids: dict[Attempt, int] = {}
         self._violations = Violations[Attempt]()
@@ -56,6 +68,11 @@ class Judge:
     def is_masked(self) -> bool:
         """Whether such an invariant fails now, which can hide the next violation."""
         return bool(self._failure)
+
+    @property
+    def violating_ids(self) -> frozenset[int]:
+        """The requests that such an invariant names now."""
+        return self._violations.ids
 
     async def observe(self, attempt: Attempt) -> set[str]:
         """Check the data after an attempt. Return the shapes that changed in the invariant's output."""
@@ -87,6 +104,15 @@ class Judge:
                 return False
             await asyncio.sleep(_POLL_S)
             await self._check(suspects)
+
+    async def await_consistency(self, attempt: Attempt, patience_s: float) -> Symptom | None:
+        """Return what is still wrong with an attempt's first request after `patience_s`. This blames no attempt."""
+        deadline_s = _CLOCK.monotonic() + patience_s
+        pause_s = _FIRST_POLL_S
+        while (symptom := await self._staleness(attempt)) and _CLOCK.monotonic() < deadline_s:
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _POLL_S)
+        return symptom
 
     def conclude(self) -> list[Symptom]:
         """Move the remaining problems into the attempts, whose data will not be checked again, and return them."""
@@ -126,6 +152,27 @@ class Judge:
             symptoms.append(Symptom(VIOLATED, f"the invariant failed: {one_line(diagnosis)}"))
         return symptoms
 
+    async def _staleness(self, attempt: Attempt) -> Symptom | None:
+        request_id = attempt.ids[0]
+        if self._ledger and request_id in attempt.acknowledged:
+            # `observe` reports a -verify that keeps failing.
+            with contextlib.suppress(CommandError):
+                if request_id not in await self._ledger.stored():
+                    return Symptom(STALE, "-verify missed the write until the next request")
+        if self._invariant is None:
+            return None
+        if self._invariant.takes_id:
+            diagnosis = await self._invariant.violation(request_id)
+        else:
+            failure, output = await self._invariant.report()
+            lines = (output.strip() or failure).splitlines() if failure else []
+            if self.is_masked:
+                lines = [line for line in lines if str(request_id) in line]
+            diagnosis = lines[0][:_MAX_DIAGNOSIS] if lines else ""
+        if not diagnosis:
+            return None
+        return Symptom(STALE, f"the invariant failed until the next request: {one_line(diagnosis)}")
+
     async def _check(self, attempts: Sequence[Attempt]) -> set[str]:
         if not self._attempts:
             return set()
@@ -148,15 +195,15 @@ class Judge:
         intact = [
             attempt
             for attempt in self._attempts[:-1]
-            if attempt.ids and not self._diagnoses.get(attempt) and not self._is_erased(attempt)
+            if attempt in self._canaries and not self._is_erased(attempt)
         ]
         if len(intact) < MIN_CANARIES:
             return
         for attempt in intact[-MIN_CANARIES:]:
-            if not await self._invariant.violation(attempt.ids[-1]):
+            if not await self._invariant.violation(self._canaries[attempt]):
                 return
         self._erased_by.update(dict.fromkeys(intact, latest))
-        self._erased_ids[latest] = intact[-1].ids[-1]
+        self._erased_ids[latest] = self._canaries[intact[-1]]
 
     def _is_erased(self, attempt: Attempt) -> bool:
         return self._erased_by.get(attempt) in self._erased_ids
@@ -165,6 +212,7 @@ class Judge:
         assert self._invariant is not None
         violation = ""
         async with slots:
+            self._canaries.pop(attempt, None)
             if erased_id := self._erased_ids.get(attempt):
                 if violation := await self._invariant.violation(erased_id):
                     self._diagnoses[attempt] = violation
@@ -172,7 +220,11 @@ class Judge:
                 del self._erased_ids[attempt]
             for request_id in dict.fromkeys([*attempt.ids[:_CHECKED_IDS], *attempt.ids[-1:]]):
                 if violation := await self._invariant.violation(request_id):
+                    # The last request had no failure, so its background work is probably just unfinished.
+                    if request_id != attempt.ids[-1]:
+                        self._canaries.pop(attempt, None)
                     break
+                self._canaries[attempt] = request_id
         self._diagnoses[attempt] = violation
 
     async def _read_writes(self) -> None:

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nomadpy.resilience.exploration.attempts import HANG, STUCK, Attempt, Recording, Symptom, resent
+from nomadpy.resilience.exploration.attempts import (
+    HANG,
+    STALE,
+    STUCK,
+    Attempt,
+    Recording,
+    Symptom,
+    resent,
+)
 from nomadpy.resilience.exploration.calls import Call
 from nomadpy.resilience.exploration.trials import Omission, Trial
 from nomadpy.resilience.exploration.violations import shape_of
@@ -84,13 +92,23 @@ class Exploration:
         reason = "the request does not make this call every time"
         self.omissions += [Omission(name, str(step), (), reason) for step in recording.varying]
 
+    def add_cold_calls(self, calls_by_request: Mapping[str, set[Call]]) -> None:
+        """Note the calls that the requests made while they warmed up, and that no recording has."""
+        known = set(self.background)
+        for recording in self.recordings.values():
+            known.update(step.call for step in (*recording.steps, *recording.varying))
+        reason = "only the first requests made this call, as on a cache miss"
+        for name, calls in calls_by_request.items():
+            self.omissions += [
+                Omission(name, str(call), (), reason) for call in sorted(calls - known)
+            ]
+
     def skip(self, trial: Trial, reason: str) -> None:
         """Note that a planned trial was left out."""
         self._skipped[trial] = reason
 
-    def discard_clean_attempts(self, *, after: Attempt) -> list[Trial]:
-        """Forget the later attempts that have no symptom, and return those of their trials that have no other attempt."""
-        start = self.attempts.index(after) + 1
+    def discard_clean_attempts(self, start: int) -> list[Trial]:
+        """Forget the attempts from `start` on that have no symptom, and return those of their trials that have no other attempt."""
         later = self.attempts[start:]
         self.attempts[start:] = [attempt for attempt in later if attempt.symptoms]
         tried = self.tried()
@@ -187,7 +205,6 @@ class Exploration:
 def _kinds(symptom_lists: Iterable[Sequence[Symptom]]) -> Counter[str]:
     """Count the attempts that had each kind of symptom."""
     kinds = Counter(kind for symptoms in symptom_lists for kind in {s.kind for s in symptoms})
-    if STUCK in kinds:
-        # An attempt waits for a recovery only after another one has not recovered promptly.
-        kinds[STUCK] += 1
+    # An attempt waits long enough to show these only after another one has not recovered promptly.
+    kinds.update(kinds.keys() & {STUCK, STALE})
     return kinds

@@ -24,6 +24,7 @@ from nomadpy.resilience.exploration.calls import (
     Call,
     Sighting,
     Step,
+    follows_delivery,
     markers_of,
     repeatable,
     steps_of,
@@ -110,7 +111,7 @@ class Runner:
             return attempt
         ids = list(itertools.islice(self._ids, 1 + REPEATS if trial.is_repeated else 1))
         markers = [marker for request_id in ids for marker in markers_of(request_id)]
-        await self._relays.begin(markers, trial.step.call.caller, self._rule(trial))
+        await self._relays.begin(markers, trial.step.call.caller, self._rule(recording, trial))
         started_s = _CLOCK.monotonic()
         await self._fail_first_request(recording, attempt, ids[0])
         first_s = _CLOCK.monotonic() - started_s
@@ -187,7 +188,7 @@ class Runner:
             await self._await_quiet(_QUIET_S, self._timeout_s)
         return None
 
-    def _rule(self, trial: Trial) -> Rule:
+    def _rule(self, recording: Recording, trial: Trial) -> Rule:
         assert trial.step is not None
         step, exchange = trial.step, trial.step.sighting.exchange
         return Rule(
@@ -196,6 +197,7 @@ class Runner:
             label=step.call.label,
             id_place=step.id_place,
             occurrence=0 if trial.is_repeated else step.occurrence,
+            awaits_id=follows_delivery(step, recording.steps),
             failures=trial.relay_failures,
         )
 

@@ -41,6 +41,11 @@ class Violations(Generic[Owner]):
         self.noise: set[str] = set()
         """The shapes of fragments that change without a failure, such as a time or a total."""
 
+    @property
+    def ids(self) -> frozenset[int]:
+        """The requests that the latest output with IDs names."""
+        return frozenset(self._blamed)
+
     def update(
         self,
         output: str,

@@ -2,13 +2,15 @@
 
 import base64
 import json
+from unittest.mock import Mock
 from xml.etree import ElementTree
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.faults.relay.messages import Exchange
+from nomadpy.faults.relay.messages import Begin, Exchange
+from nomadpy.faults.relay.window import Window
 from nomadpy.resilience.exploration import report
 from nomadpy.resilience.exploration.attempts import HANG, LOST, Attempt, Recording, Symptom, storm
 from nomadpy.resilience.exploration.calls import Call, Sighting, markers_of, repeatable, steps_of
@@ -16,6 +18,7 @@ from nomadpy.resilience.exploration.diagram import MAX_ROWS, diagram
 from nomadpy.resilience.exploration.preparation import replay_words
 from nomadpy.resilience.exploration.requests import Request
 from nomadpy.resilience.exploration.results import Exploration
+from nomadpy.resilience.exploration.runner import Runner
 from nomadpy.resilience.exploration.trials import Trial, parse_spec, plan_trials
 from nomadpy.resilience.exploration.violations import Violations
 
@@ -45,6 +48,18 @@ def test_a_poll_belongs_to_a_request_only_from_when_its_reply_has_the_id():
         (ORDER, "", 1),
         (POLL, "reply", 1),
     ]
+
+
+@pytest.mark.parametrize(("caller", "expected"), [("worker", ["", "drop"]), ("web", ["drop", ""])])
+def test_the_acknowledgment_of_an_earlier_job_does_not_take_the_failure(caller, expected):
+    delivery, ack = seen(POLL, id_reply_ns=1), seen(Call(caller, "queue", "POST /ack"), 1)
+    recording = Recording(Request("POST /signup", None), steps(delivery, ack))
+    runner = Runner(Mock(addresses_like=lambda address, _: frozenset([address])), Mock(), 1)
+    rule = runner._rule(recording, Trial("POST /signup", "drop", recording.steps[-1]))
+    window = Window(Begin(window=1, rule=rule), lambda _: None)
+    before = window.failure_for(ack.exchange, "request")
+    window.add(delivery.exchange)
+    assert [before, window.failure_for(ack.exchange, "request")] == expected
 
 
 def test_a_call_that_appears_in_one_recording_is_a_health_check_unless_it_has_the_id():

@@ -31,6 +31,7 @@ class Model:
         self.bugs = bugs
         self.breaker_s = breaker_s
         self.shown = shown
+        self.sightings = {}
         self.ids = itertools.count(10**15)
         self.redeploy()
 
@@ -94,11 +95,14 @@ def explore(monkeypatch):
     for module in (explorer, judge):
         monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
 
-    async def run(model, *replays):
+    async def run(model, *replays, ledger=None):
+        relays.sightings = model.sightings
         monkeypatch.setattr(explorer, "Runner", lambda *_: model)
         scope = explorer.Scope(
             requests=[Request("POST /reserve", None)],
-            settings=SimpleNamespace(ledger=None, invariant=model, recovery_timeout_s=RECOVERY_S),
+            settings=SimpleNamespace(
+                ledger=ledger, invariant=None if ledger else model, recovery_timeout_s=RECOVERY_S
+            ),
             replays=[(failure, str(PRINT)) for failure in replays],
             timeout_s=10,
             settle_s=1.5,
@@ -134,9 +138,11 @@ async def test_a_run_does_not_pass_if_the_application_stops_making_a_call(explor
 
 
 @pytest.mark.parametrize("limit", [2, 3, 4, 5, 100])
-async def test_an_invariant_that_prints_only_its_first_violations_hides_none(explore, limit):
+@pytest.mark.parametrize("end", ["first", "last"])
+async def test_an_invariant_that_prints_only_some_violations_hides_none(explore, end, limit):
     bugs = {"drop", "lose-reply", "429"}
-    _, accused, exploration = await explore(Model(*bugs, shown=slice(limit)))
+    shown = slice(limit) if end == "first" else slice(-limit, None)
+    _, accused, exploration = await explore(Model(*bugs, shown=shown))
     assert (accused, exploration.unconfirmed()) == (bugs, [])
 
 
@@ -150,4 +156,68 @@ async def test_a_failure_that_erases_earlier_records_is_the_only_one_blamed(expl
     model = Forgetful()
     model.takes_id = takes_id
     _, accused, exploration = await explore(model)
+    assert (accused, exploration.unconfirmed()) == ({"503"}, [])
+
+
+class Cached(Model):
+    """A failed invalidation hides a write until the next one, or until the cache expires."""
+
+    def __init__(self, *bugs, ttl_s):
+        super().__init__(*bugs)
+        self.ttl_s = ttl_s
+
+    def fail(self, failure):
+        super().fail(failure)
+        asyncio.get_running_loop().call_later(self.ttl_s, self.damaged.clear)
+
+    async def send(self, request, attempt):
+        self.damaged = []
+        await super().send(request, attempt)
+        attempt.acknowledged.add(self.sent[-1])
+        return ""
+
+    async def stored(self):
+        return [number for number in self.sent if number not in self.damaged]
+
+
+@pytest.mark.parametrize("check", ["verify", "invariant", "invariant with an ID"])
+@pytest.mark.parametrize("replays", [(), ("drop", "500", "429")])
+@pytest.mark.parametrize(("ttl_s", "expected"), [(3600, (1, {"drop", "500"})), (20, (0, set()))])
+async def test_damage_that_only_the_next_request_repairs_is_a_finding(
+    explore, check, replays, ttl_s, expected
+):
+    model = Cached("drop", "500", ttl_s=ttl_s)
+    model.takes_id = check == "invariant with an ID"
+    ledger = model if check == "verify" else None
+    status, accused, exploration = await explore(model, *replays, ledger=ledger)
+    assert (status, accused) == expected
+    assert not exploration.unconfirmed()
+
+
+async def test_a_call_that_only_a_cache_miss_makes_is_listed_as_not_tried(explore):
+    model = Model()
+    for call in (PRINT, Call("web", "store", "GET /users")):
+        model.sightings[call] = Sighting(call, "alloc", None)
+    _, _, exploration = await explore(model)
+    assert [omission.subject for omission in exploration.untried()] == ["web/store GET /users"]
+
+
+async def test_erased_records_are_blamed_correctly_while_a_worker_lags(explore):
+    class Lagging(Model):
+        takes_id = True
+
+        def fail(self, failure):
+            if failure == "503":
+                self.damaged = self.sent[:-1]
+
+        async def send(self, request, attempt):
+            await super().send(request, attempt)
+            self.done_s = now() + 0.5
+
+        async def violation(self, request_id):
+            if request_id == self.sent[-1] and now() < self.done_s:
+                return "the ticket is missing"
+            return await super().violation(request_id)
+
+    _, accused, exploration = await explore(Lagging())
     assert (accused, exploration.unconfirmed()) == ({"503"}, [])
