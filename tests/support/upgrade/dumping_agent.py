@@ -18,12 +18,15 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.autoscaling.recommendation import Usage
 from nomadpy.models.cluster.backups import BackupRecord, RestoreTest
+from nomadpy.models.cluster.joining import JoinRecord
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
 from nomadpy.models.cluster.trust import AgentCertificate
 from nomadpy.models.jobs.run import RETENTION_TICK_NS
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
+from nomadpy.state import archived_runs
+from nomadpy.state.engine.table import values
 from nomadpy.state.persistence import persist
-from nomadpy.state.schema import HOST_VOLUMES
+from nomadpy.state.schema import HOST_VOLUMES, RUN_SEGMENTS, RUNS
 
 _ID = "5b0c1d2e-3f40-4a51-8b62-7c83d94ea5f6"
 _LATER_NS = 4_000_000_000 * 10**9
@@ -77,12 +80,32 @@ async def _protect_volume(server):
     )
 
 
+async def _archive_runs(server):
+    """Archive two results and delete one of them early, as a leader would in a full namespace."""
+    propose = server.server.core.propose
+    rows = values(server.store.snapshot().rows(RUNS))
+    unprotected = [row for row in rows if row.run.finished and not row.fingerprint]
+    segments = [archived_runs.compress([archived_runs.encode(row)]) for row in unprotected[:2]]
+    await propose(commands.RunsArchive(segments=segments))
+    oldest = min(server.store.snapshot().rows(RUN_SEGMENTS).keys())
+    await propose(commands.RunSegmentsDelete(numbers=[oldest]))
+
+
+async def _use_join_token(server):
+    token = next(iter(server.store.snapshot().join_tokens()))
+    record = JoinRecord(token_id=token.id, role="client", node_name="w1", address="192.0.2.7")
+    command = commands.JoinTokenUse(id=token.id, role="client", machine="ab", record=record)
+    await server.server.core.propose(command)
+
+
 async def _record(server, directory):
     while server.store.snapshot().job("default", "last") is None:
         await asyncio.sleep(0.5)
     for command in _leader_commands():
         await server.server.core.propose(command)
     await _protect_volume(server)
+    await _archive_runs(server)
+    await _use_join_token(server)
     while empty := [name for name, rows in server.store.snapshot().tables.items() if not len(rows)]:
         print("Empty tables:", *empty, flush=True)
         await asyncio.sleep(1)

@@ -63,11 +63,32 @@ job "last" {
   }
 }
 """ % (_TASK % "")
+_WARM = """
+job "warm" {
+  type = "batch"
+  parameterized {}
+  runs {
+    workers { min = 1 }
+  }
+  task "main" {
+    driver = "raw_exec"
+    config {
+      command = "/bin/sh"
+      args    = ["-c", "exec python3 -m http.server --bind 127.0.0.1 $PORT"]
+    }
+    resources {
+      cpu    = 20
+      memory = 64
+    }
+  }
+}
+"""
 
 
 def fill(api):
     """Ends with the job `last`, for which dumping_agent.py waits."""
     _submit(api, _LIVE)
+    _submit(api, _WARM)
     until(lambda: api.get("/v1/service/live"), seconds=60, what="the service")
     api.put("/v1/job/live/scale", {"Target": {"Group": "app"}, "Message": "recorded"})
     target = {"JobID": "live", "Group": "app", "Task": "main", "Resource": "CPU"}
