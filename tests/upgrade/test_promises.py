@@ -29,6 +29,7 @@ RECORDED_FORMATS = {
     "8c33f22": 13,
     "6dcfe89": 14,
     "e29ff51": 14,
+    "36d8479": 15,
 }
 """The log format of each commit that has a data directory in recorded/."""
 

@@ -45,6 +45,7 @@ FORMAT_13 = Path(__file__).parent / "recorded/cc75a02.tar.xz"
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
     for commit in (
+        "36d8479",
         "e29ff51",
         "6dcfe89",
         "8c33f22",
