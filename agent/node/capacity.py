@@ -1,7 +1,7 @@
 """Keep a node's advertised CPU capacity at or above what is already allocated. Pure.
 
 After an upgrade, the client may measure the CPU frequency differently, and an operator may reserve cores at any time.
-If capacity dropped below the allocated amount, the node would count as overcommitted, and older servers would reject
+If capacity dropped below the allocated amount, the node would count as overloaded, and older servers would reject
 its in-place updates. Servers never allocate more than a node advertises, so this has no effect otherwise.
 """
 
