@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable
 from http import HTTPStatus
@@ -11,6 +12,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from nomadpy.agent.ingress.configuration import PROBE_SOURCE, Site
+from nomadpy.models.network.request_paths import path_group
 from nomadpy.models.stacks.calls import (
     NO_RESPONSE,
     PORT_CLOSED,
@@ -28,6 +30,9 @@ _ROUTE_TIMEOUT_S = 2.0
 _PORT_TIMEOUT_S = 1.0
 """Shorter, because a port that does not speak HTTP delays each release by this much."""
 _UPDATE_POLLS = 100
+_MAX_REDIRECTS = 3
+_REDIRECTS_TIMEOUT_S = 0.5
+"""For all redirects of one request. It is short, because a slow target must not make the page itself time out."""
 _NO_HEAD = (*range(400, 500), 501)
 """Some frameworks, such as Gin, respond with 404 to HEAD on a route that has only GET."""
 _MAX_GET_ONLY = 1000
@@ -37,7 +42,7 @@ _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing is bou
 async def probe_urls(
     served: Callable[[], Site], request: UrlProbe, get_only: set[str]
 ) -> UrlStatuses:
-    """Requests never leave the node by name: they follow no redirect, and carry no credentials.
+    """Requests never leave the node by name: they follow no redirect to another host, and carry no credentials.
 
     get_only: the pages that have rejected HEAD, which this updates. HAProxy counts each 501 as a server error, so repeating
     the attempt would raise an alert.
@@ -58,7 +63,7 @@ async def probe_urls(
 
 
 async def probe_pages(request: InstanceProbe) -> PageStatuses:
-    """Request pages directly from an instance, without credentials or redirects."""
+    """Request pages directly from an instance, without credentials."""
     probes = (_page_status(target, request.timeout_s) for target in request.targets)
     return PageStatuses(statuses=await asyncio.gather(*probes))
 
@@ -77,7 +82,14 @@ async def _page_status(target: PageTarget, timeout_s: float) -> int:
                     scheme = urlsplit(page.url).scheme
                     headers |= {"X-Forwarded-Host": host, "X-Forwarded-Proto": scheme}
                 for _ in range(REQUESTS):
-                    status = await _request(session, url, headers, get_only, page.url)
+                    status = await _request(
+                        session,
+                        url,
+                        headers,
+                        get_only,
+                        page.url,
+                        follows_redirects=target.has_whole_host,
+                    )
                     if status < HTTPStatus.BAD_REQUEST:
                         return status
                     statuses.append(status)
@@ -108,21 +120,35 @@ async def _request(
     headers: dict[str, str],
     get_only: set[str],
     public_url: str,
+    *,
+    follows_redirects: bool,
 ) -> int:
     """Send HEAD, and then GET if the server may not support that. Adds such a page to `get_only`. public_url can be ""."""
     host = headers["Host"]
     key = f"{host} {url}"
 
-    async def send(method: str) -> int:
+    async def fetch(method: str, target: str) -> tuple[int, str]:
         async with session.request(
             method,
-            url,
+            target,
             headers=headers,
             allow_redirects=False,
             ssl=False,
             server_hostname=host.partition(":")[0] if url.startswith("https:") else None,
         ) as response:
-            return REDIRECT_LOOP if _is_loop(response, public_url) else response.status
+            return response.status, _redirect_path(response, public_url)
+
+    async def send(method: str) -> int:
+        status, path = await fetch(method, url)
+        own_path = urlsplit(public_url).path
+        with contextlib.suppress(aiohttp.ClientError, OSError, ValueError):
+            async with asyncio.timeout(_REDIRECTS_TIMEOUT_S):
+                for _ in range(_MAX_REDIRECTS if follows_redirects else 0):
+                    # A link with an ID or a token can be private or work only once.
+                    if not path or path == own_path or path_group(path) != path:
+                        break
+                    path = (await fetch(method, urlsplit(url)._replace(path=path).geturl()))[1]
+        return REDIRECT_LOOP if path and path == own_path else status
 
     if key in get_only:
         return await send("GET")
@@ -138,12 +164,16 @@ async def _request(
     return get_status
 
 
-def _is_loop(response: aiohttp.ClientResponse, public_url: str) -> bool:
-    """Whether a response redirects to its own URL. After setting a cookie, that is a way to test for cookies."""
-    location = response.headers.get("Location")
-    if not (location and 300 <= response.status < 400) or "Set-Cookie" in response.headers:
-        return False
-    return bool(public_url) and location in (public_url, urlsplit(public_url).path)
+def _redirect_path(response: aiohttp.ClientResponse, public_url: str) -> str:
+    """Return the path that a response redirects to on the same site, or "". A new cookie or a query can end a loop."""
+    if not (public_url and 300 <= response.status < 400) or "Set-Cookie" in response.headers:
+        return ""
+    public = urlsplit(public_url)
+    path = response.headers.get("Location", "").removeprefix(f"{public.scheme}://{public.netloc}")
+    is_plain_path = (
+        path.startswith("/") and not path.startswith("//") and not {"?", "#"} & set(path)
+    )
+    return path if is_plain_path else ""
 
 
 async def _statuses(site: Site, url: str, first_response_s: float, get_only: set[str]) -> list[int]:
@@ -164,7 +194,14 @@ async def _statuses(site: Site, url: str, first_response_s: float, get_only: set
         async with session, asyncio.timeout(max(timeout_s, first_response_s)) as timeout:
             for _ in range(REQUESTS):
                 statuses.append(
-                    await _request(session, target, {"Host": parts.netloc}, get_only, url)
+                    await _request(
+                        session,
+                        target,
+                        {"Host": parts.netloc},
+                        get_only,
+                        url,
+                        follows_redirects=True,
+                    )
                 )
                 timeout.reschedule(deadline_s)
     except (aiohttp.ClientError, OSError, ValueError) as error:

@@ -54,7 +54,7 @@ NO_RESPONSE = 599
 PORT_CLOSED = 597
 """The status of a request to an instance that refused the connection."""
 REDIRECT_LOOP = 598
-"""The status of a response that redirects to the URL that was requested."""
+"""The status of a response whose redirects lead back to the URL that was requested."""
 
 
 class UrlStatuses(Call, frozen=True, kw_only=True):
@@ -64,11 +64,12 @@ class UrlStatuses(Call, frozen=True, kw_only=True):
 
 
 class PageTarget(Call, frozen=True, kw_only=True):
-    """A page, and where one instance serves it."""
+    """A page, and where one instance serves it. has_whole_host: the instance gets every path of the page's host name."""
 
     page: Page
     address: str
     port: int
+    has_whole_host: bool = False
 
 
 class InstanceProbe(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -140,3 +140,41 @@ async def test_a_redirect_to_the_same_url_is_an_error(headers, expected):
         writer.close()
 
     assert set(await statuses_of(redirect)) == {expected}
+
+
+@pytest.mark.parametrize(
+    ("locations", "has_whole_host", "expected", "requested"),
+    [
+        ({"/": "/old", "/old": "https://a/"}, True, REDIRECT_LOOP, "/ /old"),
+        ({"/": "/old", "/old": "/older", "/older": "/"}, True, REDIRECT_LOOP, "/ /old /older"),
+        ({"/": "/login"}, True, 302, "/ /login"),
+        ({"/": "/login", "/login": "/\r\nSet-Cookie: s=1"}, True, 302, "/ /login"),
+        ({"/": "/app", "/app": "/"}, False, 302, "/"),
+        ({"/": "/login?next=1"}, True, 302, "/"),
+        ({"/": "/notes/17"}, True, 302, "/"),
+        ({"/": "https://b/"}, True, 302, "/"),
+        ({"/": "//b/old"}, True, 302, "/"),
+    ],
+)
+async def test_redirects_that_lead_back_to_a_page_are_an_error(
+    locations, has_whole_host, expected, requested
+):
+    paths = []
+
+    async def respond(reader, writer):
+        paths.append((await reader.readuntil(b"\r\n\r\n")).decode().split()[1])
+        location = locations.get(paths[-1])
+        head = f"302 Found\r\nLocation: {location}" if location else "200 OK"
+        writer.write(f"HTTP/1.1 {head}\r\nConnection: close\r\n\r\n".encode())
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        target = PageTarget(
+            page=Page(service="web", hosts=("a",), url="https://a/"),
+            address="127.0.0.1",
+            port=server.sockets[0].getsockname()[1],
+            has_whole_host=has_whole_host,
+        )
+        reply = await probe_pages(InstanceProbe(node_id="n", targets=(target,), timeout_s=15))
+    assert reply.statuses == [expected]
+    assert set(paths) == set(requested.split())

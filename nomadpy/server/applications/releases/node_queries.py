@@ -9,6 +9,7 @@ from itertools import chain, zip_longest
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeRead
@@ -30,7 +31,7 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client, releases
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
-from nomadpy.server.applications.releases.pages import targets_of
+from nomadpy.server.applications.releases.pages import has_whole_host, targets_of
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.networking.ingress.route_table import claimed_routes
@@ -162,6 +163,12 @@ class NodeQueries:
         """Request pages directly from an instance. Those that it has no address for are left out."""
         if not (targets := targets_of(self._core.snapshot(), alloc, pages)):
             return {}
+        claimed = claimed_routes(self._core.snapshot(), self._core.settings.ingress_tags)
+        routes = [route for route, _ in claimed]
+        targets = [
+            replace(target, has_whole_host=has_whole_host(target.page, routes))
+            for target in targets
+        ]
         probe = InstanceProbe(node_id=alloc.node_id, targets=tuple(targets), timeout_s=timeout_s)
         try:
             reply = await self._router.call(

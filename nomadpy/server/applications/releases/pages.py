@@ -124,6 +124,16 @@ def targets_of(reads: Reads, alloc: Allocation, pages: Iterable[Page]) -> list[P
     return targets
 
 
+def has_whole_host(page: Page, routes: Iterable[Route]) -> bool:
+    """Whether the ingress passes all paths of a page's host name to its service, unchanged."""
+    host = urlsplit(page.url).hostname
+    sharing = [route for route in routes if host in route.hosts]
+    return bool(sharing) and all(
+        route.service == page.service and not route.strip_path and f"{host}/" in route.prefixes
+        for route in sharing
+    )
+
+
 def _routed_pages(route: Route, routes: Sequence[Route], busy: Sequence[str]) -> Iterator[Page]:
     roots = [prefix.removesuffix(EXACT) for prefix in route.prefixes if prefix[0] not in "*/"]
     own = [location for location in busy if _route_for(location, routes) is route]

@@ -6,7 +6,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.network.ingress import Route
 from nomadpy.models.network.requests import PathRequests, ServiceRequests
-from nomadpy.server.applications.releases.pages import busy_pages, pages_of
+from nomadpy.server.applications.releases.pages import busy_pages, has_whole_host, pages_of
 
 BUSY = ["site/list", "site/api/items"]
 FRONT = Route(service="front", jobs=("front",), prefixes=("site/",), certificate="")
@@ -52,3 +52,10 @@ def test_a_service_that_has_only_a_name_is_checked_on_its_http_ports(tags, expec
     assert {page.port for page in pages} == expected
     assert {page.path for page in pages} == {"/", "/list", "/api/items"}
     assert {page.hosts for page in pages} == {("site", "web")}
+
+
+@pytest.mark.parametrize(("prefix", "expected"), [("admin/", True), ("site/api/", False)])
+def test_redirects_are_followed_only_on_a_host_name_that_one_service_has(prefix, expected):
+    routes = [FRONT, Route(service="api", jobs=("api",), prefixes=(prefix,))]
+    page = pages_of(job("front", Service(name="front", port_label="p80")), routes, BUSY)[0]
+    assert has_whole_host(page, routes) is expected
