@@ -70,6 +70,7 @@ class App:
         self.world = world
         self.node = node
         self.started = []
+        self.failing_jobs = set()
 
     @property
     def release(self):
@@ -84,12 +85,11 @@ class App:
             if alloc.client_status == "pending" or is_unreplaced(alloc):
                 config = _config(alloc)
                 self.started.append((alloc.job_id, config["version"]))
+                fails = config["fails"] or alloc.job_id in self.failing_jobs
                 ran = {
-                    "task": TaskState(
-                        state="dead", failed=config["fails"], started_at="2020-01-01T00:00:00Z"
-                    )
+                    "task": TaskState(state="dead", failed=fails, started_at="2020-01-01T00:00:00Z")
                 }
-                if config["fails"]:
+                if fails:
                     await self.node.report(alloc, status="failed", healthy=False, tasks=ran)
                 elif alloc.job.type == "batch":
                     await self.node.report(alloc, status="complete", tasks=ran)

@@ -112,8 +112,21 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
         row = _with_shared_blame(row, suspects)
     is_own_change = failure.job_id in row.fallback.digests and not row.was_deployed
     if not (is_own_change or row.blames_own_changes):
-        return Step(row)
+        return Step(_with_kept_changes_noted(row, failure))
     return _revert(row, observed)
+
+
+def _with_kept_changes_noted(row: StoredRelease, failure: ReleaseFailure) -> StoredRelease:
+    """Explain why the updated jobs stay, if the release has failed because of a job that it did not change."""
+    digests = row.fallback.digests
+    kept = [step.job_id for step in row.release.services if step.index and step.job_id in digests]
+    if not (kept and failure.job_id) or failure.job_id in digests:
+        return row
+    note = (
+        f'The release was not reverted, because it did not change "{failure.job_id}". '
+        f"These jobs stay on the new version: {', '.join(kept)}."
+    )
+    return row.updated(notes=(*row.release.notes, note))
 
 
 def _fail_after_revert(
@@ -264,8 +277,9 @@ def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:
     release = row.release
     if release.phase == "revert":
         names = ", ".join(step.job_id for step in release.reverts if not step.skipped)
-        notes = [f"The cluster returned {names} to release {release.reverts_to}."] if names else []
-        notes += release.notes
+        result = [f"The cluster returned {names} to release {release.reverts_to}."] if names else []
+        # A revert past an overlapped release can be the second one, and must be listed after the first.
+        notes = [*release.notes, *result] if row.shares_failure_with else [*result, *release.notes]
         if not _resumes_watch(row, observed.now_ns):
             return Step(row.updated(phase="done", notes=tuple(notes)))
         notes.append(f"The watch of release {release.reverts_to} resumed after that revert.")

@@ -132,6 +132,19 @@ async def test_a_revert_never_runs_the_old_migration(broken):
         assert app.started.count(("migrate", 1)) == 1
 
 
+async def test_a_release_that_fails_on_an_unchanged_migration_names_the_jobs_that_stay():
+    async with stack() as app:
+        await app.up(migration(1), web(1, needs="migrate"), service("worker", 1))
+        app.failing_jobs.add("migrate")
+        await app.world.call(jobs.DEREGISTER, JobDeregister(job_id="migrate"))
+        release = await app.up(migration(1), web(1, needs="migrate"), service("worker", 2))
+        assert release.status == "failed"
+        assert release.notes == (
+            'The release was not reverted, because it did not change "migrate". '
+            "These jobs stay on the new version: worker.",
+        )
+
+
 async def test_a_rollback_completes_although_the_old_migration_fails():
     async with stack() as app:
         for version in (1, 2):
