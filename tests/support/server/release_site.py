@@ -65,6 +65,7 @@ class Site:
         self.unrouted = 0
         self.error_ratio = 0
         self.outage_until_s = 0
+        self.has_form_outage = False
         self.has_visitors = True
         self.fewest_serving = 99
         self.on_start = lambda _alloc: None
@@ -211,7 +212,9 @@ class Site:
         status = self._own_status(alloc, config, method, path)
         visit = Visit(alloc.id, config["version"], is_own_error=status != 200)
         has_other_error = (
-            self.now_s < self.outage_until_s or self._random.random() < self.error_ratio
+            self.now_s < self.outage_until_s
+            or (self.has_form_outage and method == "POST")
+            or self._random.random() < self.error_ratio
         )
         return 500 if status == 200 and has_other_error else status, visit
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -29,6 +29,8 @@ from nomadpy.server.applications.releases.judging import (
     serves,
     traffic_baseline,
     with_earlier_errors,
+    with_latest_requests,
+    without_repaired_paths,
     works,
 )
 from nomadpy.server.applications.releases.node_queries import NodeQueries
@@ -133,16 +135,35 @@ async def _measure(
     if failures and services.core.log_format() >= KNOWN_FAILURES_FORMAT:
         baseline = replace(baseline, known_failures=tuple(sorted(failures)))
     urls = tuple(url for url, seen in statuses.items() if works(seen))
+    if release.rollback_to:
+        row = _with_failures_noted(row, statuses, traffic.baselines.values())
     return replace(row.updated(checked_urls=urls), baseline=baseline, trials=trials)
+
+
+def _with_failures_noted(
+    row: StoredRelease, statuses: dict[str, list[int]], traffic: Iterable[TrafficBaseline]
+) -> StoredRelease:
+    """Warn that a rollback can succeed without ending the errors that it was meant to end."""
+    failing = [url for url, seen in statuses.items() if seen and not works(seen)]
+    failing += [path for baseline in traffic for path in baseline.failing_paths]
+    if not failing:
+        return row
+    subject = f"{failing[0]} and other URLs were" if len(failing) > 1 else f"{failing[0]} was"
+    note = f"{subject} failing before this rollback, and may still be. To check, run `nomadpy traffic`."
+    return row.updated(notes=(*row.release.notes, note))
 
 
 def _inherit(row: StoredRelease, earlier: StoredRelease) -> StoredRelease:
     def union(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(dict.fromkeys([*first, *second]))
 
+    traffic = {
+        name: without_repaired_paths(entry, row.baseline.traffic.get(name, entry))
+        for name, entry in earlier.baseline.traffic.items()
+    }
     baseline = replace(
         row.baseline,
-        traffic=row.baseline.traffic | earlier.baseline.traffic,
+        traffic=row.baseline.traffic | traffic,
         served_urls=union(row.baseline.served_urls, earlier.baseline.served_urls),
         steady_jobs=union(row.baseline.steady_jobs, earlier.baseline.steady_jobs),
     )
@@ -249,6 +270,15 @@ async def _traffic_before(
                 baseline, earlier, running.get(name), is_same_code=bool(previous.release.failure)
             )
             baselines[name] = _with_earlier_paths(baseline, earlier)
+    if erring := [
+        name for name, figures in since[minutes_s].items() if figures.errors and name in baselines
+    ]:
+        after_ns = max(earliest_s, seconds_s) * SECOND
+        latest = await nodes.requests(jobs[0].namespace, erring, after_ns)
+        for name in erring:
+            baselines[name] = with_latest_requests(
+                baselines[name], since[minutes_s][name], latest.requests
+            )
     busy_services = {
         name
         for name, figures in since[seconds_s].items()

@@ -5,14 +5,22 @@ A wrong rollback is a bug too, so errors count only if they are new, last, and a
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import statistics
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from http import HTTPStatus
 from types import MappingProxyType
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nomadpy.models.network.requests import CLIENT_CLOSED, PathRequests, ServiceRequests
+from nomadpy.models.network.request_paths import path_group
+from nomadpy.models.network.requests import (
+    CLIENT_CLOSED,
+    LoggedRequest,
+    PathRequests,
+    ServiceRequests,
+)
 from nomadpy.models.stacks.calls import NO_RESPONSE, PORT_CLOSED, REDIRECT_LOOP
 from nomadpy.models.stacks.release import ReleaseFailure, TrafficBaseline
 from nomadpy.models.stacks.trial import Trial
@@ -32,6 +40,8 @@ BASELINE_REQUESTS = 20
 """With fewer requests than this, the earlier error ratio is unknown."""
 _PATH_REQUESTS = 10
 """How many requests show how a path behaves."""
+_LATEST_REQUESTS = 5
+"""How many requests in a row show that a path has just begun to fail, or has just recovered."""
 _TELLING_REQUESTS = 100
 """With fewer requests than this, a baseline may have missed the usual errors."""
 _PATH_FAILING_S = BAD_INTERVALS * _INTERVAL_S
@@ -96,7 +106,7 @@ def describe_status(status: int) -> str:
     texts = {
         NO_RESPONSE: "did not respond",
         PORT_CLOSED: "could not connect",
-        REDIRECT_LOOP: "redirected to itself",
+        REDIRECT_LOOP: "redirected in a loop",
     }
     return texts.get(status, f"returned status {status}")
 
@@ -157,6 +167,49 @@ def with_earlier_errors(
     errors = baseline.error_ratio * baseline.requests + earlier.error_ratio * earlier.requests
     ratio = max(baseline.error_ratio, errors / max(requests, 1))
     return replace(baseline, requests=max(baseline.requests, earlier.requests), error_ratio=ratio)
+
+
+def with_latest_requests(
+    baseline: TrafficBaseline, minutes: ServiceRequests, requests: Iterable[LoggedRequest]
+) -> TrafficBaseline:
+    """Correct for an outage that began or ended too recently to show in the totals. `requests` are oldest first."""
+    by_path = defaultdict(list)
+    for request in requests:
+        if request.service == minutes.service:
+            by_path[path_name_of(request)].append(request)
+    failing = set()
+    recovered_ms = {}
+    for name in map(_name, minutes.failing_paths):
+        latest = by_path[name][-_LATEST_REQUESTS:]
+        if len(latest) < _LATEST_REQUESTS:
+            continue
+        if all(request.failed for request in latest):
+            failing.add(name)
+        elif all(request.status < HTTPStatus.BAD_REQUEST for request in latest):
+            recovered_ms[name] = statistics.median_low(request.latency_ms for request in latest)
+    return _with_changed_paths(baseline, failing, recovered_ms)
+
+
+def without_repaired_paths(earlier: TrafficBaseline, current: TrafficBaseline) -> TrafficBaseline:
+    """Stop excusing the errors of the paths that have begun to work since the `earlier` baseline."""
+    recovered_ms = {
+        name: ms for name, ms in current.medians_ms.items() if name in earlier.failing_paths
+    }
+    return _with_changed_paths(earlier, set(), recovered_ms)
+
+
+def _with_changed_paths(
+    baseline: TrafficBaseline, failing: set[str], recovered_ms: dict[str, int]
+) -> TrafficBaseline:
+    failing = failing | (set(baseline.failing_paths) - recovered_ms.keys())
+    working = dict.fromkeys([*baseline.working_paths, *recovered_ms])
+    medians_ms = recovered_ms | baseline.medians_ms
+    return replace(
+        baseline,
+        working_paths=tuple(name for name in working if name not in failing),
+        failing_paths=tuple(sorted(failing)),
+        medians_ms={name: ms for name, ms in medians_ms.items() if name not in failing},
+    )
 
 
 def _working_paths(figures: ServiceRequests) -> dict[str, PathRequests]:
@@ -270,7 +323,9 @@ class TrafficJudge:
                 streak = self._streaks[path] = streak._replace(errors=streak.errors + count.errors)
                 has_lasted = now_s - streak.since_s >= _PATH_FAILING_S
                 if has_lasted and streak.errors >= max(_PATH_REQUESTS, one_visitor + 1):
-                    self.failure = f"{path} rarely had server errors before, but its last {streak.errors} requests failed"
+                    self.failure = (
+                        f"{path} worked before, but its last {streak.errors} requests failed"
+                    )
 
     def _is_bad(self, counts: Mapping[tuple[str, str], _Count]) -> bool:
         total = counts["total", ""]
@@ -306,6 +361,11 @@ class TrafficJudge:
         for client in figures.failing_clients:
             counts["client", client.key] = _Count(client.requests, client.errors)
         return counts
+
+
+def path_name_of(request: LoggedRequest) -> str:
+    """Return the name that baselines and messages use for a request's group of paths."""
+    return f"{request.method} {request.host}{path_group(request.path)}"
 
 
 def _name(path: PathRequests) -> str:

@@ -114,6 +114,8 @@ async def test_a_failed_release_does_not_end_the_watch_of_the_previous_one():
         assert await running.app.history() == ["deployed", "failed", "failed"]
         assert running.running() == {"web": [1], "worker": [1]}
         assert 'After the return to release 2: Job "worker" crashed' in release.failure.reason
+        reverts = [note for note in release.notes if note.startswith("The cluster returned")]
+        assert [note.split()[-1] for note in reverts] == ["2.", "1."]
 
 
 async def test_the_history_names_only_what_a_release_changed_after_a_revert():
@@ -135,3 +137,44 @@ async def test_errors_that_began_under_a_watched_release_are_no_baseline(is_whol
         await asyncio.sleep(4)
         await running.up(*stack_of(NEWER, NEWER), until="done")
         assert await running.app.history() == ["deployed", "failed", "failed"]
+
+
+async def test_an_outage_that_began_just_before_two_releases_fails_neither():
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        await asyncio.sleep(60)
+        running.has_form_outage = True
+        await asyncio.sleep(4)
+        await running.up(*stack_of(NEWER, GOOD))
+        await running.up(*stack_of(NEWER, NEWER), until="done")
+        assert await running.app.history() == ["deployed"] * 3
+
+
+@pytest.mark.parametrize("deploys_during_outage", [False, True])
+async def test_an_outage_that_has_just_ended_does_not_excuse_a_release(deploys_during_outage):
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        running.has_form_outage = True
+        await asyncio.sleep(60)
+        if deploys_during_outage:
+            await running.up(*stack_of(GOOD, NEWER))
+            await asyncio.sleep(30)
+        running.has_form_outage = False
+        await asyncio.sleep(4)
+        release = await running.up(*stack_of((2, "one-path"), NEWER), until="done")
+        assert release.status == "failed"
+        assert running.running()["web"] == [1]
+
+
+@pytest.mark.parametrize("outage", ["none", "form", "site"])
+async def test_a_rollback_warns_of_errors_that_it_may_not_have_ended(outage):
+    async with site() as running:
+        await running.up(*stack_of(GOOD, GOOD))
+        await running.up(*stack_of(NEWER, GOOD), until="done")
+        running.has_form_outage = outage == "form"
+        running.error_ratio = 1 if outage == "site" else 0
+        running.has_visitors = outage != "site"
+        await asyncio.sleep(30)
+        release = await running.up(*stack_of(GOOD, GOOD), rollback_to=1)
+        assert release.status == "deployed"
+        assert ("was failing before this rollback" in " ".join(release.notes)) == (outage != "none")

@@ -11,10 +11,10 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from typing import Literal, NamedTuple
 
-from nomadpy.models.network.request_paths import is_asset, path_group
+from nomadpy.models.network.request_paths import is_asset
 from nomadpy.models.network.requests import LoggedRequest
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.applications.releases.judging import is_error, is_much_slower
+from nomadpy.server.applications.releases.judging import is_error, is_much_slower, path_name_of
 
 COMPARE_S = 8
 """How long a comparison takes if nothing is in doubt."""
@@ -66,7 +66,7 @@ def samples_of(
     return [
         Sample(
             is_new=request.alloc_id in new_ids,
-            path=f"{request.method} {request.host}{path_group(request.path)}",
+            path=path_name_of(request),
             client=request.client,
             time_ns=request.time,
             failed=is_error(
