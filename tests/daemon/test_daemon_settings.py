@@ -106,7 +106,9 @@ def test_raft_applies_its_multiplier_and_is_durable_outside_dev_mode() -> None:
 
 
 def test_raft_skips_fsync_in_dev_mode() -> None:
-    settings = raft_config(load_text('data_dir = "/tmp/x"\n', dev=True), "i", "127.0.0.1:1")
+    settings = raft_config(
+        load_text('data_dir = "/nonexistent/data"\n', dev=True), "i", "127.0.0.1:1"
+    )
     settings.check()
     assert not settings.fsync
 
@@ -162,7 +164,9 @@ client {
 
 
 def test_a_dev_agent_stops_its_workloads_on_exit() -> None:
-    settings = agent_config(load_text('data_dir = "/tmp/x"\n', dev=True), "127.0.0.1:1", [])
+    settings = agent_config(
+        load_text('data_dir = "/nonexistent/data"\n', dev=True), "127.0.0.1:1", []
+    )
     assert settings.destroy_on_exit
 
 
@@ -189,7 +193,7 @@ def test_the_default_port_is_added_only_if_missing() -> None:
 
 def test_an_artifact_limit_of_zero_means_no_limit() -> None:
     text = """
-    data_dir = "/tmp/x"
+    data_dir = "/nonexistent/data"
     client {
       artifact {
         http_max_size                  = "0"
