@@ -431,7 +431,8 @@ class Explorer:
         if self.exploration.error or not (self._is_invariant_informative and counts):
             return
         self.activity = "Checking that the invariant still shows new violations"
-        trial, shown = max(counts, key=counts.__getitem__), self._judge.violating_ids
+        trial = max(counts, key=counts.__getitem__)
+        shown = self._judge.violating_ids
         if not await self._shows_violation(trial):
             start = self.exploration.attempts.index(violators[0]) + 1
         elif not shown <= self._judge.violating_ids and await self._displaces_violations(trial):

@@ -128,7 +128,8 @@ class Exploration:
 
     def untried(self) -> list[Omission]:
         """Return everything that was left out, on purpose or not."""
-        tried, missed = self.tried(), self.missed()
+        tried = self.tried()
+        missed = self.missed()
         omissions = list(self.omissions)
         for trial in (trial for trial in self.trials if trial not in tried):
             reason = self._skipped.get(trial, "the run ended first")

@@ -57,7 +57,8 @@ class Violations(Generic[Owner]):
 
         current: the latest attempt, which is blamed for whatever names no ID. canaries: as in MIN_CANARIES.
         """
-        excerpts, lines = dict[int, str](), dict[str, str]()
+        excerpts: dict[int, str] = {}
+        lines: dict[str, str] = {}
         for line in output.splitlines()[:MAX_FRAGMENTS]:
             if named := _excerpts(line, by_id):
                 for request_id, excerpt in named.items():
