@@ -97,11 +97,11 @@ class FingerprintResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse_ids(text: str) -> list[int]:
-    """Parse `0-2,5` as [0, 1, 2, 5]. Raises ValueError."""
+    """Parse `0-2,5` as [0, 1, 2, 5]. As in Nomad, `2-0` means `0-2`. Raises ValueError."""
     ids: set[int] = set()
     for part in filter(None, (p.strip() for p in text.split(","))):
-        low, dash, high = part.partition("-")
-        ids.update(range(int(low), int(high) + 1) if dash else [int(low)])
+        bounds = [int(bound) for bound in part.split("-", maxsplit=1)]
+        ids.update(range(min(bounds), max(bounds) + 1))
     return sorted(ids)
 
 

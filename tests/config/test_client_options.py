@@ -87,7 +87,12 @@ def test_any_text_is_read_or_rejected_with_the_options_name(text):
 
 
 @pytest.mark.parametrize(
-    "setting", ['reserved { cores = "9998-9999" }', 'reservable_cores = "9998,9999"']
+    "setting",
+    [
+        'reserved { cores = "9998-9999" }',
+        'reserved { cores = "9999-9998" }',
+        'reservable_cores = "9998,9999"',
+    ],
 )
 def test_validation_warns_of_cores_that_the_host_lacks(setting):
     text = f'data_dir = "/data"\nclient {{\nenabled = true\nservers = ["a"]\n{setting}\n}}'

@@ -157,6 +157,10 @@ def test_core_lists_are_parsed_consistently(ids: list[int]) -> None:
     assert parse_ids(format_ids(ids)) == ids
 
 
+def test_a_core_range_can_be_written_in_either_order() -> None:
+    assert parse_ids("3-1,5") == parse_ids("1-3,5") == [1, 2, 3, 5]
+
+
 def test_signal_names_are_unique() -> None:
     assert len(set(host.SIGNALS)) == len(host.SIGNALS) == 28
     assert inspect.iscoroutinefunction(run.HostFingerprint.look)
