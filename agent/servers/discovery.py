@@ -9,6 +9,7 @@ import asyncio
 import os
 import re
 import shlex
+from collections.abc import Iterable
 
 from nomadpy.config.addresses import is_ip, split_host_port
 from nomadpy.config.model import Config
@@ -40,11 +41,7 @@ def is_query(entry: str) -> bool:
 
 def is_supported(query: str) -> bool:
     """Whether a query is worth running."""
-    try:
-        _parse(query)
-    except DiscoveryError:
-        return False
-    return True
+    return is_query(query) and not syntax_errors([query])
 
 
 def queries(config: Config) -> list[str]:
@@ -60,12 +57,20 @@ def problems(config: Config) -> list[str]:
     warnings = []
     if any(map(is_query, config.client.servers)):
         warnings.append("Cloud auto-join and exec= work only in retry_join, not in client.servers")
-    for query in queries(config):
+    return warnings + [
+        f"An entry of retry_join has no effect: {error}" for error in syntax_errors(queries(config))
+    ]
+
+
+def syntax_errors(entries: Iterable[str]) -> list[str]:
+    """Return the error of each invalid query among the entries. This runs none."""
+    errors = []
+    for query in filter(is_query, entries):
         try:
             _parse(query)
         except DiscoveryError as error:
-            warnings.append(f"An entry of retry_join has no effect: {error}")
-    return warnings
+            errors.append(str(error))
+    return errors
 
 
 async def look_up(query: str) -> list[str]:

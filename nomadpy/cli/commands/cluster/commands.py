@@ -220,6 +220,7 @@ node ID and tasks. A working member is left as it is, except that -server gives 
 def join(call: Call) -> int:
     """Join or rejoin a cluster."""
     require_linux()
+    from nomadpy.agent.servers.discovery import syntax_errors
     from nomadpy.pki.join_token import decode
     from nomadpy.provisioning.local.join_steps import join_cluster
 
@@ -241,6 +242,8 @@ def join(call: Call) -> int:
             raise UsageError("A server cannot be disposable. Use a client token, or add -client.")
         _install_packages(call, machine)
         if call.options.on("dry-run"):
+            for error in syntax_errors(call.options.many("server-address")):
+                _PRINTED.warn(f"Warning: a -server-address has no effect: {error}.")
             return _show(machine, [f"RPC ADDRESS OF {server}" for server in token.servers])
         join_cluster(
             machine,

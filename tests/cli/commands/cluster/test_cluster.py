@@ -100,6 +100,18 @@ def test_a_dry_run_writes_nothing(capsys: pytest.CaptureFixture[str], tmp_path: 
     assert list(tmp_path.iterdir()) == []
 
 
+def test_a_dry_run_warns_of_an_invalid_query_and_runs_none(capsys, tmp_path):
+    flags = ("-dry-run", "-config-dir", str(tmp_path / "etc"), "-data-dir", str(tmp_path / "data"))
+    entries = ("10.0.0.12", f"exec=touch {tmp_path}/ran", "exec=find-servers 'hunter2")
+    servers = [f"-server-address={entry}" for entry in entries]
+    status, out, err = run(capsys, "join", *flags, *servers, encode(JOIN_TEXT))
+    assert status == 0
+    assert err.count("has no effect") == 1
+    assert "unclosed quote" in err
+    assert "hunter2" not in out + err
+    assert list(tmp_path.iterdir()) == []
+
+
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
