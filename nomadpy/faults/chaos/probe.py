@@ -74,10 +74,18 @@ def shown_url(url: str) -> str:
     return f"{parts.scheme}://{host}{parts.path}{'?...' if parts.query else ''}"
 
 
+def _excerpt(url: str) -> str:
+    """Return the part of a possibly invalid URL that cannot be a password or a query."""
+    before, at, after = url.rpartition("@")
+    if "?" in before:
+        # Either the password has a question mark, or the query has an at sign.
+        return "..."
+    return f"{at and '...@'}{after}".partition("?")[0][:80]
+
+
 def checked_url(url: str) -> str:
     """Validate and return a probe URL. Raises ValueError, whose message omits the URL's credentials and query."""
-    _, at, after_credentials = url.rpartition("@")
-    excerpt = f"{at and '...@'}{after_credentials}".partition("?")[0][:80]
+    excerpt = _excerpt(url)
     try:
         parts = urlsplit(url)
         port = parts.port

@@ -127,6 +127,7 @@ def test_urls_are_requests_and_expected_errors_are_still_violations(chaos, shop)
         ("echo typo; false", "failed before any fault was injected (exit code 1: typo)"),
         ("", "-invariant must be"),
         ("GET http://ada:secret@:1/?key=1", '"...@:1/" is not a valid URL'),
+        ("GET http://:1/?user=ada@example.org&key=secret", '"..." is not a valid URL'),
     ],
 )
 def test_no_fault_starts_without_a_working_invariant(chaos, tmp_path, invariant, message):
