@@ -12,8 +12,9 @@ const POWERS_OF_TWO = Array.from({ length: 54 }, (_, exponent) => 2 ** exponent)
 const DAY_S = 86_400;
 const LABEL_HEIGHT = 13;
 const LABEL_GAP = 3;
+const PADDING = { top: 17, right: 25 };
 /** With markers, there is space for two rows of labels above the plot, and for a label after its last point. */
-const [PADDING, MARKED_PADDING] = [{ top: 17, right: 25 }, { top: 2 * LABEL_HEIGHT + 2, right: 64 }];
+const MARKED_PADDING = { top: 2 * LABEL_HEIGHT + 2, right: 64 };
 
 export interface Marker {
   /** Unix seconds. */
