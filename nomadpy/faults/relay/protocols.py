@@ -16,6 +16,7 @@ CONNECT = "connect"
 OPAQUE = "call"
 """The name of a call whose contents cannot be read."""
 HTTP, HTTP2, TLS, TCP = "HTTP", "HTTP/2", "TLS", "TCP"
+POSTGRES, MYSQL, REDIS = "PostgreSQL", "MySQL", "Redis"
 
 _MAX_LABEL = 80
 _MAX_STATEMENTS = 1000
@@ -24,6 +25,8 @@ _REQUEST_LINE = re.compile(rb"([A-Z]{3,7}) (?:https?://[^/ ]*+)?+([^ ?]*+)\S*+ H
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d{1,15})", re.IGNORECASE)
 _PATH_WORD = re.compile(r"[A-Za-z_.]?[a-z_.-]{0,24}(?:[A-Z][a-z]{2,16}){0,4}|v\d{1,2}")
 _SQL_NOISE = re.compile(r"/\*.*?\*/|--[^\n]*|'(?:[^'\\]|\\.)*(?:'|$)", re.DOTALL)
+_SQL_PREAMBLE = re.compile(r"\A(?:(?:BEGIN|START|SET)\b[^;$\"`]*+;\s*+(?=\S))+", re.IGNORECASE)
+"""The statements that only prepare for a later one in the same query."""
 _SQL_VERB = re.compile(r"[\s(]*([A-Za-z]{2,12})\b")
 _SQL_TABLE = re.compile(
     r"\b(?:FROM|INTO|^UPDATE)\s+(?:[\"`]?\w{1,64}[\"`]?\.)?[\"`]?([A-Za-z_]\w{0,63})", re.IGNORECASE
@@ -173,7 +176,7 @@ class _Tls(Protocol):
 
 
 class _Postgres(Protocol):
-    name = "PostgreSQL"
+    name = POSTGRES
 
     def __init__(self) -> None:
         self._statements: dict[bytes, str] = {}
@@ -201,7 +204,7 @@ class _Postgres(Protocol):
 
 
 class _MySql(Protocol):
-    name = "MySQL"
+    name = MYSQL
     _QUERY, _PING, _PREPARE, _EXECUTE = 0x03, 0x0E, 0x16, 0x17
     _WITHOUT_REPLY = (0x01, 0x18, 0x19)
     _SESSION = (0x02, 0x1A, 0x1B, 0x1F)
@@ -240,7 +243,7 @@ class _MySql(Protocol):
 
 
 class _Redis(Protocol):
-    name = "Redis"
+    name = REDIS
 
     def call(self, data: bytes) -> str:
         commands: list[str] = []
@@ -302,6 +305,7 @@ def _http_label(method: str, path: str) -> str:
 
 def _sql_label(statement: bytes) -> str:
     text = _SQL_NOISE.sub(" ", statement[:_SCANNED_BYTES].decode("ascii", "replace")).strip()
+    text = _SQL_PREAMBLE.sub("", text)
     verb, table = _SQL_VERB.match(text), _SQL_TABLE.search(text)
     if verb is None:
         return "query"

@@ -37,7 +37,7 @@ _CLAUSES = {
 _REPEATABLE = (DROP, LOSE_REPLY, SHORT_REPLY, *STATUSES)
 FAILURES = (*_CLAUSES, *(f"{REPEAT}-{failure}" for failure in _REPEATABLE))
 _REPLY_FAILURES = (LOSE_REPLY, SHORT_REPLY, NO_REPLY)
-_PREPARATIONS = re.compile(rf"({protocols.CONNECT}|BEGIN|START|SET|PING|PREPARE)\b[^,]*")
+_SQL_PREPARATIONS = re.compile(r"BEGIN|START|SET|PING|PREPARE [^,]+")
 _MAX_OPAQUE = 20
 MAX_SPEC = 300
 
@@ -116,17 +116,30 @@ def plan_trials(
             omissions.append(Omission(request, str(step), (), reason))
             continue
         failures, impossible, reason = _failures_of(step)
-        if impossible:
-            omissions.append(Omission(request, str(step), impossible, reason))
-        if with_kills and not _PREPARATIONS.fullmatch(step.call.label):
+        if with_kills and _is_preparation(step):
+            impossible += (KILL,)
+        elif with_kills:
             # Before any later call, the caller is in the state that it had after the previous one.
             if step.call.caller not in callers and step.id_place != "reply":
                 failures.append(KILL_BEFORE)
             if step.sighting.exchange.is_answered:
                 failures.append(KILL)
             callers.add(step.call.caller)
+        if impossible:
+            omissions.append(Omission(request, str(step), impossible, reason))
         trials += [Trial(request, failure, step) for failure in failures]
     return trials, omissions
+
+
+def _is_preparation(step: Step) -> bool:
+    """Return whether a call's effect ends with its connection. That depends on the protocol: in Redis, SET is a write."""
+    label = step.call.label
+    protocol = step.sighting.exchange.protocol
+    if label == protocols.CONNECT:
+        return True
+    if protocol in (protocols.POSTGRES, protocols.MYSQL):
+        return bool(_SQL_PREPARATIONS.fullmatch(label))
+    return protocol == protocols.REDIS and label == "PING"
 
 
 def _failures_of(step: Step) -> tuple[list[str], tuple[str, ...], str]:
@@ -136,7 +149,7 @@ def _failures_of(step: Step) -> tuple[list[str], tuple[str, ...], str]:
     if step.id_place == "reply":
         reason = "a poll belongs to the request only once its reply has the ID"
         return list(_REPLY_FAILURES), (DROP, REPEAT), reason
-    if _PREPARATIONS.fullmatch(step.call.label):
+    if _is_preparation(step):
         return [DROP, *repeats], _REPLY_FAILURES, "the call only prepares a connection"
     if not exchange.is_answered:
         return [DROP, *repeats], _REPLY_FAILURES, "the call has no reply"

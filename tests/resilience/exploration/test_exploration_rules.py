@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.faults.relay import protocols
 from nomadpy.faults.relay.messages import Begin, Exchange
 from nomadpy.faults.relay.window import Window
 from nomadpy.resilience.exploration import report
@@ -88,7 +89,11 @@ def test_an_id_is_found_in_base64_at_any_offset_and_the_next_id_is_not(prefix):
             "short-reply 500 503 429",
         ),
         (seen(POLL, id_reply_ns=1), "lose-reply short-reply no-reply", "drop repeat"),
-        (seen(Call("a", "b", "BEGIN")), "drop repeat", "lose-reply short-reply no-reply"),
+        (
+            seen(Call("a", "b", "BEGIN"), protocol="PostgreSQL"),
+            "drop repeat",
+            "lose-reply short-reply no-reply",
+        ),
     ],
 )
 def test_each_failure_of_a_call_is_tried_or_listed(sighting, tried, omitted):
@@ -97,6 +102,38 @@ def test_each_failure_of_a_call_is_tried_or_listed(sighting, tried, omitted):
     assert [failure for omission in omissions for failure in omission.failures] == omitted.split()
     for trial in trials:
         assert parse_spec(f"\ufeff{trial.spec} #1\r\n") == (trial.failure, str(trial.step))
+
+
+def postgres_query(statement):
+    return b"Q" + (len(statement) + 5).to_bytes(4) + statement + b"\0"
+
+
+POSTGRES_LOGIN = b"\0\0\0\x08\0\x03\0\0"
+REDIS_PING = b"*1\r\n$4\r\nPING\r\n"
+
+
+@pytest.mark.parametrize(
+    ("first", "data", "has_effect"),
+    [
+        (REDIS_PING, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n", True),
+        (REDIS_PING, REDIS_PING, False),
+        (b"GET / HTTP/1.1\r\n\r\n", b"START /job HTTP/1.1\r\n\r\n", True),
+        (POSTGRES_LOGIN, POSTGRES_LOGIN, False),
+        (POSTGRES_LOGIN, postgres_query(b"SET timezone = 'UTC';"), False),
+        (POSTGRES_LOGIN, postgres_query(b"BEGIN; SET LOCAL lock_timeout = 5"), False),
+        (POSTGRES_LOGIN, postgres_query(b"BEGIN; UPDATE stock SET n = n - 1; COMMIT"), True),
+        (POSTGRES_LOGIN, postgres_query(b"SET ROLE app; INSERT INTO docs VALUES (1)"), True),
+        (POSTGRES_LOGIN, postgres_query(b"PREPARE TRANSACTION 'a'"), True),
+        (POSTGRES_LOGIN, b"P\0\0\0\x19\0DELETE FROM stock\0\0\0", False),
+    ],
+)
+def test_the_reply_and_the_caller_of_a_call_with_an_effect_are_failed(first, data, has_effect):
+    protocol = protocols.from_request(first)
+    sighting = seen(Call("a", "b", protocol.call(data)), protocol=protocol.name)
+    trials, omissions = plan_trials("GET /", steps(sighting), with_kills=True)
+    tried = {trial.failure for trial in trials}
+    listed = {failure for omission in omissions for failure in omission.failures}
+    assert {"lose-reply", "kill"} <= (tried if has_effect else listed)
 
 
 def test_the_middle_of_many_identical_calls_is_listed_as_not_tried():
