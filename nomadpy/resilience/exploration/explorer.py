@@ -83,7 +83,6 @@ class Explorer:
         self._listeners: dict[str, int] = {}
         self._first_trials: dict[tuple[str, str], Trial] = {}
         self._is_invariant_informative: bool | None = None
-        self._slow_recoveries: dict[str, dict[Trial, None]] = {}
         self._stale_steps: set[tuple[str, Step | None]] = set()
         self._late_damage_s = max(scope.settle_s, scope.patience_s / 3)
         self._last_attempt_s = 0.0
@@ -350,11 +349,9 @@ class Explorer:
             return True
         if self._awaits_recovery:
             text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
-            if trial.is_repeated and trial.step:
-                text += ", as if it had leaked its connections"
             attempt.symptoms.append(Symptom(STUCK, text, stuck))
         else:
-            self._slow_recoveries.setdefault(stuck, {})[trial] = None
+            self.exploration.slow_recoveries[trial] = stuck
         await self._repair(recording, attempt, stuck)
         return False
 
@@ -389,13 +386,40 @@ class Explorer:
     async def _confirm_slow_recoveries(self) -> None:
         """Find one failure for each service from which it never recovers. A leak may have built up over several trials."""
         self._awaits_recovery = True
-        for service, trials in self._slow_recoveries.items():
-            repeated = filter(None, map(Trial.as_repeated, trials))
-            for trial in (*sorted(trials, key=lambda trial: not trial.is_repeated), *repeated):
-                self.activity = f"Checking whether {service or 'it'} recovers from {trial.spec}"
-                attempt = await self._attempt(trial, is_evidence=False)
-                if any(symptom.kind == STUCK for symptom in attempt.symptoms):
+        slow_recoveries = dict(self.exploration.slow_recoveries)
+        for service in dict.fromkeys(slow_recoveries.values()):
+            trials = [trial for trial, stuck in slow_recoveries.items() if stuck == service]
+            singles = [trial for trial in trials if not trial.is_repeated]
+            repeats = [trial for trial in trials if trial.is_repeated]
+            for trial in (*repeats, *singles, *filter(None, map(Trial.as_repeated, singles))):
+                if attempt := await self._stuck_attempt(service, trial):
+                    await self._check_for_leak(service, attempt, singles)
                     break
+
+    async def _stuck_attempt(self, service: str, trial: Trial) -> Attempt | None:
+        """Try a failure with the whole recovery timeout, and return the attempt if the application did not recover."""
+        self.activity = f"Checking whether {service or 'it'} recovers from {trial.spec}"
+        attempt = await self._attempt(trial, is_evidence=False)
+        if not attempt.is_injected:
+            return None
+        self.exploration.slow_recoveries.pop(trial, None)
+        return attempt if any(symptom.kind == STUCK for symptom in attempt.symptoms) else None
+
+    async def _check_for_leak(
+        self, service: str, attempt: Attempt, singles: Sequence[Trial]
+    ) -> None:
+        """The service has just restarted, so if one failure is enough now, nothing had to build up."""
+        trial = attempt.trial
+        if trial is None or trial.step is None or not trial.is_repeated:
+            return
+        unchecked = (other for other in singles if other in self.exploration.slow_recoveries)
+        single = next((other for other in unchecked if other.step == trial.step), None)
+        if single and await self._stuck_attempt(service, single):
+            return
+        for index, symptom in enumerate(attempt.symptoms):
+            if symptom.kind == STUCK:
+                text = f"{symptom.text}, as if it had leaked its connections"
+                attempt.symptoms[index] = symptom._replace(text=text)
 
     async def _unmask(self, attempt: Attempt) -> None:
         """Make sure that the invariant, which fails now, can still reveal the next violation."""

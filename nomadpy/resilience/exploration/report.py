@@ -111,6 +111,11 @@ def _notes(exploration: Exploration) -> list[str]:
         notes.append(
             f"The data was still wrong after these, but the run ended first: {'; '.join(specs)}."
         )
+    if specs := dict.fromkeys(trial.spec for trial in exploration.slow_recoveries):
+        notes.append(
+            "The application did not recover promptly after these, and was restarted. "
+            f"To see whether it would have recovered, use -replay: {'; '.join(specs)}."
+        )
     if exploration.masked_attempts and exploration.damage and len(exploration.trials) > 1:
         notes.append(
             "After the invariant first failed, later failures were judged by changes in its output. "
@@ -178,7 +183,8 @@ def html(exploration: Exploration) -> str:
 
 def _doubtful(exploration: Exploration) -> set[Trial]:
     suspects = {attempt.trial for attempt in exploration.suspects if attempt.trial}
-    return suspects | {finding.trial for finding in exploration.unconfirmed()}
+    unconfirmed = {finding.trial for finding in exploration.unconfirmed()}
+    return suspects | unconfirmed | set(exploration.slow_recoveries)
 
 
 def _subjects(exploration: Exploration) -> set[object]:

@@ -68,7 +68,8 @@ class Exploration:
 
     trials: those that were planned. damage: every problem with the data, whatever caused it. masked_attempts: how many began
     while the invariant was already failing. error: why it ended early. suspects: the attempts whose damage
-    had not been judged by then.
+    had not been judged by then. slow_recoveries: the service that was restarted after each of these trials, which
+    have not been repeated with the whole recovery timeout.
     """
 
     is_replay: bool = False
@@ -82,6 +83,7 @@ class Exploration:
     masked_attempts: int = 0
     error: str = ""
     suspects: list[Attempt] = field(default_factory=list)
+    slow_recoveries: dict[Trial, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     _skipped: dict[Trial, str] = field(default_factory=dict)
 

@@ -40,6 +40,9 @@ class Model:
         self.damaged = []
         self.open_until_s = 0
 
+    def restart(self, _services):
+        pass
+
     def fail(self, failure):
         if failure in self.bugs:
             self.damaged.append(self.sent[-1])
@@ -91,7 +94,7 @@ def explore(monkeypatch):
     """Return a function that explores a model, and returns the exit code, the accused failures and the exploration."""
     relays = AsyncMock(listeners={}, losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
     monkeypatch.setattr(explorer, "Relays", lambda _: relays)
-    monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call: call()))
+    monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call, *args: call(*args)))
     for module in (explorer, judge):
         monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
 
@@ -108,7 +111,9 @@ def explore(monkeypatch):
             settle_s=1.5,
             patience_s=30,
         )
-        subject = explorer.Explorer(scope, Mock(redeploy=model.redeploy, volume_obstacles=dict))
+        preview = Mock(redeploy=model.redeploy, restart=model.restart, volume_obstacles=dict)
+        preview.await_health.return_value = ""
+        subject = explorer.Explorer(scope, preview)
         await subject.run()
         exploration = subject.exploration
         accused = {t.failure for f in exploration.findings() for t in (f.trial, *f.similar)}
@@ -221,3 +226,52 @@ async def test_erased_records_are_blamed_correctly_while_a_worker_lags(explore):
 
     _, accused, exploration = await explore(Lagging())
     assert (accused, exploration.unconfirmed()) == ({"503"}, [])
+
+
+class Pooled(Model):
+    """Each of the `bugs` leaks a connection. Once none is left, `web` is stuck until it restarts, or for `outage_s`."""
+
+    def __init__(self, *bugs, size, outage_s=3600):
+        super().__init__(*bugs)
+        self.size = size
+        self.free = size
+        self.outage_s = outage_s
+
+    def restart(self, _services):
+        self.free = self.size
+
+    def fail(self, failure):
+        if failure in self.bugs:
+            self.free -= 25 if failure == "repeat" else 1
+
+    async def find_stuck(self, _recording, _attempt, patience_s, **_):
+        if self.free > 0:
+            return None
+        if patience_s < self.outage_s:
+            return "web"
+        self.free = self.size
+        return None
+
+
+RESETS = ("drop", "lose-reply", "no-reply", "repeat")
+
+
+async def test_no_failure_that_needed_a_restart_is_called_handled(explore):
+    status, _, exploration = await explore(Pooled(*RESETS, size=1))
+    ((_, _, marks),) = report.coverage_rows(exploration)
+    assert (status, marks) == (1, "drop! lose-reply? short-reply no-reply? 500 503 429 repeat!")
+    assert report.junit(exploration).count(">handled<") == 4
+    assert f"lose-reply={PRINT}" in report.as_json(exploration)["Notes"][0]
+    assert not any("leaked" in finding.sentence for finding in exploration.findings())
+
+
+async def test_the_failure_that_takes_the_last_connection_is_not_blamed_for_a_leak(explore):
+    _, accused, exploration = await explore(Pooled(*RESETS, size=2))
+    assert accused == {"repeat"}
+    assert "leaked" in exploration.findings()[0].sentence
+
+
+async def test_a_slow_recovery_within_the_timeout_is_handled(explore):
+    status, _, exploration = await explore(Pooled(*RESETS, size=1, outage_s=RECOVERY_S - 1))
+    assert (status, report.as_json(exploration)["Notes"]) == (0, [])
+    assert "?" not in report.coverage_rows(exploration)[0][2]
