@@ -230,9 +230,9 @@ class Runner:
         assert failed is not None
         call = failed.call
         # A caller may give up without closing its connection.
-        holds_response = call.caller == recording.request.entry and not any(
-            step.is_late for step in recording.steps if step.call == call
-        )
+        is_late = any(step.is_late for step in recording.steps if step.call == call)
+        holds_response = call.caller == recording.request.entry and not is_late
+        waiting = set() if is_late else self._unanswered_calls_to(call.caller)
 
         def has_given_up() -> bool:
             current = self._failed()
@@ -240,13 +240,30 @@ class Runner:
                 return True
             if holds_response and sending.done() and sending.result() != TIMEOUT:
                 return True
+            if waiting and waiting.isdisjoint(self._unanswered_calls_to(call.caller)):
+                return True
             retries = resent(self._steps(), recording.steps)
             is_retried_upstream = any(other.callee == call.caller for other in retries)
             return call in retries and not is_retried_upstream
 
-        if not await self._relays.wait_for(has_given_up, self._timeout_s + _HANG_MARGIN_S):
+        if await self._relays.wait_for(has_given_up, self._timeout_s + _HANG_MARGIN_S):
+            return
+        if holds_response or waiting:
             text = f"{call.caller} waited for more than {self._timeout_s:g}s, so it seems to have no timeout for {call.callee}"
-            attempt.symptoms.append(Symptom(HANG, text, f"{call.caller}/{call.callee}"))
+        else:
+            # No response shows whether a worker, or the service behind a shell command, is still waiting.
+            text = (
+                f"{call.caller} kept its connection to {call.callee} open for more than {self._timeout_s:g}s, "
+                "so it has no timeout, or reuses the connection after one"
+            )
+        attempt.symptoms.append(Symptom(HANG, text, f"{call.caller}/{call.callee}"))
+
+    def _unanswered_calls_to(self, service: str) -> set[Step]:
+        return {
+            step
+            for step in self._steps()
+            if step.call.callee == service and not step.sighting.exchange.is_answered
+        }
 
     async def _run_with_full_volume(
         self, recording: Recording, service: str, attempt: Attempt

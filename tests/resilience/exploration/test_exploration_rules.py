@@ -1,5 +1,6 @@
 """The pure decisions of an exploration: which calls belong to a request, what to try, and what counts as a finding."""
 
+import asyncio
 import base64
 import json
 from unittest.mock import Mock
@@ -172,6 +173,35 @@ def test_retries_are_a_storm_if_they_multiply_or_never_pause(
     )
     symptom = storm(steps(*[seen(ORDER)] * outer, *failed), steps(seen(ORDER), seen(CHARGE)))
     assert verdict in symptom.text if verdict else symptom is None
+
+
+@pytest.mark.parametrize(
+    ("entry", "inbound", "is_answered", "verdict"),
+    [
+        ("web", [ORDER], True, None),
+        ("web", [ORDER], False, "so it seems to have no timeout for bank"),
+        ("", [ORDER], True, None),
+        ("orders", [], True, None),
+        ("", [], True, "so it has no timeout, or reuses the connection after one"),
+    ],
+)
+async def test_a_caller_that_responds_but_keeps_its_connection_has_a_timeout(
+    entry, inbound, is_answered, verdict
+):
+    stalled = seen(CHARGE, 1, failure="no-reply")
+    sightings = {call: seen(call, is_answered=False) for call in inbound} | {CHARGE: stalled}
+    recording = Recording(Request("buy", None, entry), steps(*map(seen, inbound), seen(CHARGE, 1)))
+    sending = asyncio.get_running_loop().create_future()
+
+    async def wait_for(condition, _timeout_s):
+        sightings.update({call: seen(call, is_answered=is_answered) for call in inbound})
+        sending.set_result("status 503")
+        return condition()
+
+    runner = Runner(Mock(), Mock(sightings=sightings, wait_for=wait_for), 10)
+    attempt = Attempt(None)
+    await runner._watch_stalled_call(recording, attempt, sending)
+    assert attempt.symptoms[0].text.endswith(verdict) if verdict else attempt.symptoms == []
 
 
 def blamed(outputs, noise=()):
