@@ -456,9 +456,8 @@ def _with_expected_bodies(
     paths = [urlsplit(target.url).path or "/" for target in targets]
     for path, _ in expected:
         if path not in paths:
-            raise UsageError(
-                f'-expect-body "{path[:80]}" matches no probe. Add a -probe for that path.'
-            )
+            advice = "Leave out the query." if "?" in path else "Add a -probe for that path."
+            raise UsageError(f'-expect-body "{path[:80]}" matches no probe. {advice}')
     return [
         replace(target, expected=tuple(text for path, text in expected if path == own_path))
         for target, own_path in zip(targets, paths, strict=True)

@@ -241,6 +241,7 @@ def test_the_fault_is_undone_when_a_process_is_killed(
         (["-probe", "URL", "-header", "host: shop"], "cannot set Host"),
         (["-probe", "URL", "-cookie", "secret"], "NAME=VALUE"),
         (["-probe", "URL", "-expect-body", "/cart: tea"], "matches no probe"),
+        (["-probe", "URL", "-expect-body", "/?id=1: tea"], "Leave out the query"),
         (["-probe", "URL", "-allow-outside", "db"], "requires -preview"),
         (["-probe", "URLdown", "-dry-run"], "status 503 before any fault"),
         (["-traffic", ""], "must be a shell command"),

@@ -94,7 +94,9 @@ def explore(monkeypatch):
     """Return a function that explores a model, and returns the exit code, the accused failures and the exploration."""
     relays = AsyncMock(listeners={}, losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
     monkeypatch.setattr(explorer, "Relays", lambda _: relays)
-    monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call, *args: call(*args)))
+    monkeypatch.setattr(
+        asyncio, "to_thread", AsyncMock(side_effect=lambda call, *args: call(*args))
+    )
     for module in (explorer, judge):
         monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
 
