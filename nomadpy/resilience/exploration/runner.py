@@ -232,7 +232,7 @@ class Runner:
         # A caller may give up without closing its connection.
         is_late = any(step.is_late for step in recording.steps if step.call == call)
         holds_response = call.caller == recording.request.entry and not is_late
-        waiting = set() if is_late else self._unanswered_calls_to(call.caller)
+        waiting = self._unanswered_calls_to(call.caller)
 
         def has_given_up() -> bool:
             current = self._failed()
