@@ -119,9 +119,9 @@ def restored_to_s(client: Client, running: list[Member]) -> int:
     return max(member.restored_to_s for member in running)
 
 
-def wait_for_synchronous_replica(client: Client, name: str) -> None:
-    """Wait until a replica follows a new primary, and could take over from it. Raises CliError."""
-    for _ in poll(STALL_S):
+def wait_for_synchronous_replica(client: Client, name: str, timeout_s: float = STALL_S) -> None:
+    """Wait until a replica follows the primary, and could take over from it. Raises CliError."""
+    for _ in poll(timeout_s):
         if has_synchronous_replica(members.read(client, name)):
             return
     raise StalledError(

@@ -19,6 +19,9 @@ from nomadpy.postgres.control import Runner
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.printable import one_line
 
+_CANDIDATE_S = 30
+"""How long a switchover waits for Patroni to record a replica that has just become synchronous."""
+
 
 def switch_over(client: Client, database: Database, run: Runner) -> None:
     """Make a replica the primary."""
@@ -26,6 +29,8 @@ def switch_over(client: Client, database: Database, run: Runner) -> None:
         scale = control.hint(client, "scale", database.name, "3")
         raise CliError(f"A switchover needs a replica. To add two, run: {scale}")
     old = control.primary(client, database.name)
+    if database.replication == "sync":
+        control.wait_for_synchronous_replica(client, database.name, _CANDIDATE_S)
     control.perform(run, old, "switchover")
     new = control.primary(client, database.name, other_than=old.alloc_id)
     client.report(one_line(f"The primary moved from {old.node} to {new.node}."))

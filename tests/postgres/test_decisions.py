@@ -23,7 +23,7 @@ from nomadpy.postgres.changes import Changes, restore_time, with_changes
 from nomadpy.postgres.image.member import backups, configuration, monitor, rebuild, seed
 from nomadpy.postgres.image.member.local import MemberError
 from nomadpy.postgres.lifecycle import plan_start
-from nomadpy.postgres.operations import plan_scale
+from nomadpy.postgres.operations import plan_scale, switch_over
 from nomadpy.server.cluster.drains.drain_order import _healthy_at_ns
 
 
@@ -331,3 +331,42 @@ def test_a_switchover_ends_when_patroni_knows_the_synchronous_replica(
         members.Member(**place, name="b", state="streaming", is_sync_standby=in_patroni),
     ]
     assert control.has_synchronous_replica(current) == is_ready
+
+
+def pair(primary, replica, *, is_recorded):
+    def member(name, **fields):
+        return members.Member(alloc_id=name, node_id=name, node=name, name=name, **fields)
+
+    replicas = {replica: members.Replica(sync=True, lag_bytes=0)}
+    return [
+        member(primary, state="running", role="primary", replicas=replicas),
+        member(replica, state="streaming", is_sync_standby=is_recorded),
+    ]
+
+
+@pytest.mark.parametrize(("unrecorded_reads", "switches"), [(3, True), (100, False)])
+def test_a_switchover_starts_when_patroni_knows_the_synchronous_replica(
+    monkeypatch, unrecorded_reads, switches
+):
+    reads = itertools.count()
+    started_after = []
+
+    def read(*_):
+        if started_after:
+            return pair("b", "a", is_recorded=True)
+        return pair("a", "b", is_recorded=next(reads) >= unrecorded_reads)
+
+    def run(*_):
+        started_after.append(next(reads))
+        return 0
+
+    monkeypatch.setattr(members, "read", read)
+    monkeypatch.setattr(control, "poll", range)
+    monkeypatch.setattr(control, "hint", lambda *_: "nomadpy postgres status db")
+    if switches:
+        switch_over(Mock(), database(), run)
+        assert started_after == [unrecorded_reads + 1]
+    else:
+        with pytest.raises(CliError, match="has no synchronous replica"):
+            switch_over(Mock(), database(), run)
+        assert not started_after
