@@ -30,7 +30,7 @@ def project(site, tmp_path_factory):
     """Return a function that writes a Compose project. Threads may call it, unlike `tmp_path_factory`."""
     projects = tmp_path_factory.mktemp("projects")
 
-    def write(name, bug="", *, replicas=1, has_worker=False):
+    def write(name, bug="", *, replicas=1, has_worker=False, grace_period="10s"):
         def service(role, *volumes, **fields):
             return {
                 "image": IMAGE,
@@ -47,10 +47,11 @@ def project(site, tmp_path_factory):
             }
 
         after_db = {"depends_on": {"db": {"condition": "service_healthy"}}}
+        exposed = {"x-nomadpy-expose": f"{name}.example:8000"}
         check = {"test": ["CMD", "true"], "interval": "2s", "retries": 30}
         services = {
             "db": service("db", "data:/data", expose=[5000], healthcheck=check),
-            "web": service("web", **after_db, **{"x-nomadpy-expose": f"{name}.example:8000"}),
+            "web": service("web", **after_db, **exposed, stop_grace_period=grace_period),
             **({"worker": service("worker", **after_db)} if has_worker else {}),
         }
         app = App(site, Path(tempfile.mkdtemp(dir=projects)) / name)

@@ -17,6 +17,7 @@ class Bug(NamedTuple):
     finding: str
     replicas: int = 1
     status: int = 1
+    grace_period: str = "10s"
 
 
 BUGS = {
@@ -37,8 +38,12 @@ BUGS = {
     "double-write": Bug(
         f"freeze=db@1s+3s {ORDERS}", "web seems to retry a write that is not idempotent"
     ),
+    # SIGTERM waits for requests for one grace period, and SIGKILL comes after another. /slow ends between them.
     "sigterm": Bug(
-        "deploy=web@2s -probe /slow", "it seems to exit on SIGTERM without finishing them", 2
+        "deploy=web@2s -probe /slow",
+        "it seems to exit on SIGTERM without finishing them",
+        replicas=2,
+        grace_period="4s",
     ),
     "gives-up": Bug(
         "cut=web/db@1s+25s,kill=web@2s",
@@ -58,6 +63,7 @@ def check(project, name, is_planted, runs):
         name if is_planted else "",
         replicas=bug.replicas,
         has_worker=name == "dead-worker",
+        grace_period=bug.grace_period,
     )
     app.cli("up")
     for run in range(runs):

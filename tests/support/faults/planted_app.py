@@ -69,7 +69,7 @@ class Web(BaseHTTPRequestHandler):
 
     def do_GET(self):
         if self.path == "/slow":
-            time.sleep(4)
+            time.sleep(6)
         self.respond(lambda: query("list orders" if self.path == "/orders" else "list empty"))
 
     def do_POST(self):
