@@ -31,6 +31,8 @@ def switch_over(client: Client, database: Database, run: Runner) -> None:
     old = control.primary(client, database.name)
     if database.replication == "sync":
         control.wait_for_synchronous_replica(client, database.name, _CANDIDATE_S)
+        # A failover may have moved the primary during the wait.
+        old = control.primary(client, database.name)
     control.perform(run, old, "switchover")
     new = control.primary(client, database.name, other_than=old.alloc_id)
     client.report(one_line(f"The primary moved from {old.node} to {new.node}."))

@@ -365,8 +365,30 @@ def test_a_switchover_starts_when_patroni_knows_the_synchronous_replica(
     monkeypatch.setattr(control, "hint", lambda *_: "nomadpy postgres status db")
     if switches:
         switch_over(Mock(), database(), run)
-        assert started_after == [unrecorded_reads + 1]
+        assert len(started_after) == 1
+        assert started_after[0] > unrecorded_reads
     else:
         with pytest.raises(CliError, match="has no synchronous replica"):
             switch_over(Mock(), database(), run)
         assert not started_after
+
+
+def test_a_switchover_starts_from_the_primary_that_a_failover_chose_during_its_wait(monkeypatch):
+    states = iter([pair("a", "b", is_recorded=False)])
+    started_in = []
+
+    def read(*_):
+        if started_in:
+            return pair("c", "b", is_recorded=True)
+        return next(states, pair("b", "c", is_recorded=True))
+
+    def run(member, _):
+        started_in.append(member.name)
+        return 0
+
+    monkeypatch.setattr(members, "read", read)
+    monkeypatch.setattr(control, "poll", range)
+    client = Mock()
+    switch_over(client, database(), run)
+    assert started_in == ["b"]
+    client.report.assert_called_once_with("The primary moved from b to c.")
