@@ -1,9 +1,9 @@
 import { defineConfig } from "vite";
 
-// JSX becomes calls of Preact by esbuild alone. Names of files hold a hash, so that browsers may keep them for ever.
+// Oxc compiles JSX to Preact calls without a plugin. File names contain a hash, so browsers can cache them indefinitely.
 export default defineConfig({
   base: "/ui/",
-  esbuild: { jsx: "automatic", jsxImportSource: "preact" },
+  oxc: { jsx: { runtime: "automatic", importSource: "preact" } },
   build: {
     outDir: "dist",
     // The bundled libraries require their notices in every copy.

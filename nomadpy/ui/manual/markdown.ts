@@ -1,7 +1,6 @@
 /** Parse and render Markdown as GitHub does, including its heading anchors. */
 import Slugger from "github-slugger";
-import MarkdownIt from "markdown-it";
-import type Token from "markdown-it/lib/token.mjs";
+import MarkdownIt, { type Token } from "markdown-it";
 import Prism from "prismjs";
 import loadLanguages from "prismjs/components/index.js";
 
@@ -25,7 +24,7 @@ rules["code_inline"] = (tokens, index) => {
 };
 rules["heading_close"] = (tokens, index) => {
   const { tag } = tokens[index]!;
-  const id = escape(tokens[index - 2]!.attrGet("id")!);
+  const id = escape(String(tokens[index - 2]!.attrGet("id")));
   return `${tag === "h1" ? "" : `<a class="anchor" href="#${id}" aria-hidden="true" tabindex="-1"></a>`}</${tag}>\n`;
 };
 
@@ -66,7 +65,7 @@ export function sectionsOf(tokens: Token[]): Section[] {
   const sections: Section[] = [];
   tokens.forEach((token, index) => {
     if (token.type === "heading_open") {
-      sections.push({ id: token.attrGet("id")!, level: Number(token.tag.slice(1)), heading: plainText(tokens[index + 1]!), text: "" });
+      sections.push({ id: String(token.attrGet("id")), level: Number(token.tag.slice(1)), heading: plainText(tokens[index + 1]!), text: "" });
     } else if (sections.length && tokens[index - 1]!.type !== "heading_open") {
       sections.at(-1)!.text += ` ${plainText(token)}`;
     }

@@ -80,7 +80,7 @@ export class Sources {
         token.content = token.content.replace(/(?<=\s(?:href|src|srcset)=")[^"]*/g, (link) => this.#resolve(page, link));
       }
       for (const attribute of token.attrs ?? []) {
-        if (attribute[0] === "href" || attribute[0] === "src") attribute[1] = this.#resolve(page, attribute[1]);
+        if (attribute[0] === "href" || attribute[0] === "src") attribute[1] = this.#resolve(page, String(attribute[1]));
       }
     }
   }
@@ -109,7 +109,7 @@ export class Sources {
     tokens.forEach((token, index) => {
       if (token.type === "heading_open" && token.tag === "h2") sections.push({ title: plainText(tokens[index + 1]!), entries: [] });
       const children = token.type === "list_item_open" ? (tokens[index + 2]?.children ?? []) : [];
-      const page = byPath.get(children[0]?.attrGet("href")?.split("#")[0] ?? "");
+      const page = byPath.get(children[0]?.attrGet("href")?.toString().split("#")[0] ?? "");
       const label = children.slice(0, children.findIndex((child) => child.type === "link_close"));
       if (page) sections.at(-1)?.entries.push({ title: label.map(plainText).join(""), page });
     });

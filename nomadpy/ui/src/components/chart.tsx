@@ -37,7 +37,7 @@ interface ChartProps {
 
 export function Chart({ title, times, values, reserved, markers = [], spanS, show }: ChartProps) {
   const place = useRef<HTMLDivElement>(null);
-  const chart = useRef<uPlot>();
+  const chart = useRef<uPlot>(undefined);
   const marked = useRef(markers);
   const pointed = useSignal<number | null>(null);
   marked.current = markers;

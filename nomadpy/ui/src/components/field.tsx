@@ -14,6 +14,9 @@ interface FieldProps {
   pattern?: string;
 }
 
+/** Preact's types accept a union of attribute sets, but not a union of values for `type`. */
+const INPUT_TYPES = { text: { type: "text" }, number: { type: "number" }, password: { type: "password" } } as const;
+
 export function Field({ label, value, hint, type = "text", rows, required, disabled, pattern }: FieldProps) {
   const onInput = (event: { currentTarget: { value: string } }) => (value.value = event.currentTarget.value);
   return (
@@ -22,7 +25,7 @@ export function Field({ label, value, hint, type = "text", rows, required, disab
       {rows ? (
         <textarea rows={rows} value={value.value} required={required} disabled={disabled} spellcheck={false} onInput={onInput} />
       ) : (
-        <input type={type} min={0} step="any" value={value.value} required={required} disabled={disabled} pattern={pattern} onInput={onInput} />
+        <input {...INPUT_TYPES[type]} min={0} step="any" value={value.value} required={required} disabled={disabled} pattern={pattern} onInput={onInput} />
       )}
       {hint && <small class="hint">{hint}</small>}
     </label>

@@ -59,7 +59,7 @@ interface CodeEditorProps {
 
 export function CodeEditor(props: CodeEditorProps) {
   const place = useRef<HTMLDivElement>(null);
-  const view = useRef<EditorView>();
+  const view = useRef<EditorView>(undefined);
   const current = useRef(props);
   current.current = props;
   useLayoutEffect(() => {

@@ -15,7 +15,7 @@ interface CanvasProps {
 export function Canvas({ cells, marked, point, choose }: CanvasProps) {
   const scroller = useRef<HTMLDivElement>(null);
   const canvas = useRef<HTMLCanvasElement>(null);
-  const plan = useRef<Plan>();
+  const plan = useRef<Plan>(undefined);
   const frame = useRef(0);
   const shown = useRef({ cells, marked });
   shown.current = { cells, marked };
@@ -27,7 +27,7 @@ export function Canvas({ cells, marked, point, choose }: CanvasProps) {
     if (!place || !element || !context || !plan.current) return;
     draw(context, plan.current, { ...look.current!, top: place.scrollTop, marked: shown.current.marked });
   };
-  const look = useRef<Omit<View, "top" | "marked">>();
+  const look = useRef<Omit<View, "top" | "marked">>(undefined);
   const later = () => {
     frame.current ||= requestAnimationFrame(paint);
   };
