@@ -1,6 +1,6 @@
 module nomadpy/tests/clients/consul-template
 
-go 1.24.4
+go 1.27
 
 tool github.com/hashicorp/consul-template
 
