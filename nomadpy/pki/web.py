@@ -102,12 +102,13 @@ def key_pair(chain_pem: bytes, key_pem: bytes) -> KeyPair:
     try:
         chain = x509.load_pem_x509_certificates(plain_pem(chain_pem))
         names = chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        dns_names = names.get_values_for_type(x509.DNSName)
         public = chain[0].public_key()
     except x509.ExtensionNotFound:
-        names = x509.SubjectAlternativeName([])
+        dns_names = []
     except _UNREADABLE:
         raise InvalidRequestError("the certificate is not valid PEM") from None
-    if not (dns_names := names.get_values_for_type(x509.DNSName)):
+    if not dns_names:
         raise InvalidRequestError(
             "the first certificate has no DNS names; put the site's certificate before its issuers"
         )
