@@ -43,6 +43,11 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install the project's Python
+        run: |
+          version=$(cat .python-version)
+          micromamba create -y -q -p /opt/python -c conda-forge "python=$version"
+          ln -s "/opt/python/bin/python$version" /usr/local/bin/
       - name: Run the checks
         run: .ci/run
         env:

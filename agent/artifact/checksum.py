@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
+from typing import cast
 
 import msgspec
 
@@ -23,7 +24,7 @@ class Checksum(msgspec.Struct, frozen=True):
 
     def new(self) -> hashlib._Hash:
         """Return a new hash object."""
-        return hashlib.new(self.kind, usedforsecurity=False)
+        return cast("hashlib._Hash", hashlib.new(self.kind, usedforsecurity=False))
 
     def check(self, counted: hashlib._Hash) -> None:
         """Raise ArtifactError if the digest does not match."""

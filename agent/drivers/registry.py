@@ -109,12 +109,12 @@ def build(
         "cpu": cpu,
         "private": private,
     }
-    for_exec = shared | {
+    for_exec: dict[str, Any] = shared | {
         "chroot": chroot,
         "users": DynamicUsers(dynamic_ids, alloc_dir),
         "fork_server": fork_server,
     }
-    for_containers = shared | {"state_dir": state_dir, "alloc_dir": alloc_dir}
+    for_containers: dict[str, Any] = shared | {"state_dir": state_dir, "alloc_dir": alloc_dir}
     exec_policy = _policy("exec", plugins.get("exec", {}), ExecPolicy)
     sandbox = _checked("exec", lambda: ExecDriver(clock, exec_policy, **for_exec))
     drivers: dict[str, Driver] = {

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from typing import Protocol
 
 
-class Rights(Protocol):
+class Rights(Hashable, Protocol):
     """An immutable set of permissions. Capabilities are named as in rpc/methods/, such as `namespace:read-job`."""
 
     @property

@@ -119,7 +119,7 @@ start_minio() {
 
 # After start_docker_host: stand-ins for the public images of docs/examples/shop. The one for Redis only counts.
 build_shop_images() {
-    docker tag debian:trixie-slim python:3.13-slim
+    docker tag debian:trixie-slim python:3.15-slim
     mkdir redis
     cat > redis/redis-server <<'END'
 #!/usr/bin/python3

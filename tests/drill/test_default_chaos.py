@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 IMAGES = """
 set -e
-docker import python.tar python:3.13-slim
+docker import python.tar python:3.15-slim
 printf 'FROM redis:local\\nENTRYPOINT ["sh", "-c", "exec $0 $@ --protected-mode no"]' | docker build -qt redis:7 -
 """
 

@@ -53,7 +53,7 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
         if not operation["Step"]:
             if operation["Error"]:
                 raise CliError(f"The {kind} failed: {operation['Error']}")
-            return volume
+            return dict(volume)
         line = (_REPLICA_STEPS if operation.get("VolumeIDs") else _STEPS)[operation["Step"]].format(
             **names
         )

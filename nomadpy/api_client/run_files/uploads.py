@@ -102,7 +102,7 @@ class Form:
     ) -> None:
         self._boundary = SystemEntropy().uuid()
         self._inputs = inputs
-        fields = {"Meta": {}} | request_fields(request, inputs_from)
+        fields: dict[str, Any] = {"Meta": {}} | request_fields(request, inputs_from)
         if request.time_limit is not None:
             fields["TimeLimit"] = f"{request.time_limit}ns"
         if request.start_within is not None:

@@ -1,6 +1,6 @@
 """A persistent hash trie in pure Python, with the part of the `immutables.Map` API that tables use.
 
-`immutables` publishes no wheels for Python 3.14, and installing must not need a compiler. The alternatives with wheels cost
+`immutables` publishes no wheels for Python 3.14 or later, and installing must not need a compiler. The alternatives with wheels cost
 more: the pure Python `immutables.map` walks bitmap nodes in bytecode, and `rpds` needs four times the memory and iterates
 twenty times slower. Here the leaves are ordinary dicts, so lookups, copies and iteration mostly run in C.
 """
@@ -10,10 +10,11 @@ from __future__ import annotations
 import itertools
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, overload
 
 K = TypeVar("K")
 V = TypeVar("V")
+D = TypeVar("D")
 
 _BITS = 5
 _MASK = (1 << _BITS) - 1
@@ -34,6 +35,12 @@ class _Lookups(Generic[K, V]):
     _root: _Node
     _size: int
 
+    @overload
+    def get(self, key: K) -> V | None: ...
+
+    @overload
+    def get(self, key: K, default: D) -> V | D: ...
+
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value for `key`, or `default`."""
         node, bits = self._root, hash(key)
@@ -43,10 +50,10 @@ class _Lookups(Generic[K, V]):
         return node.get(key, default)
 
     def __getitem__(self, key: K) -> V:
-        value: V = self.get(key, self)
+        value = self.get(key, self)
         if value is self:
             raise KeyError(key)
-        return value
+        return value  # type: ignore[return-value]
 
     def __contains__(self, key: K) -> bool:
         return self.get(key, self) is not self

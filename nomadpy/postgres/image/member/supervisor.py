@@ -70,7 +70,7 @@ class _StatusServer(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def report(self, status: Json) -> None:
-        self.status = status | {
+        self.status: Json = status | {
             "name": self._name,
             "restored_to_s": seed.restored_to_s(),
             "restore_warning": seed.restore_warning(),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import itertools
 from collections.abc import Callable, Iterable
-from itertools import chain, zip_longest
 
 import msgspec
 
@@ -345,4 +345,5 @@ def _round_robin(rows: list[StoredCertificate]) -> list[StoredCertificate]:
     by_namespace: dict[str, list[StoredCertificate]] = {}
     for row in rows:
         by_namespace.setdefault(row.namespace, []).append(row)
-    return [row for row in chain(*zip_longest(*by_namespace.values())) if row is not None]
+    turns = itertools.zip_longest(*by_namespace.values())
+    return [row for turn in turns for row in turn if row is not None]

@@ -52,13 +52,14 @@ class CSIReads:
         def read(snapshot: Snapshot) -> Listing[StoredVolume]:
             plugin = functools.cache(functools.partial(views.plugin_view, snapshot))
             volumes = visible.select(lambda name: snapshot.csi_volumes(name, options.prefix))
+
+            def matches(volume: StoredVolume) -> bool:
+                return plugin_id in ("", volume.plugin_id) and (
+                    not node_id or snapshot.csi_attachment((*volume.key, node_id)) is not None
+                )
+
             return Listing(
-                volumes.where(
-                    lambda v: (
-                        plugin_id in ("", v.plugin_id)
-                        and (not node_id or snapshot.csi_attachment((*v.key, node_id)) is not None)
-                    )
-                ),
+                volumes.where(matches),
                 options,
                 token=lambda v: v.key,
                 row=lambda v: _encode(

@@ -175,12 +175,12 @@ async def test_a_lookup_finds_only_the_namespaces_own_finished_blobs(tmp_path):
         new = FakeImage(BASE, b"two")
         await cluster.push(FakeImage(BASE, b"one"))
         await cluster.begin(new)
-        for namespace, blobs in ("default", [blob_of(BASE)]), ("other", []):
+        for namespace, expected in ("default", [blob_of(BASE)]), ("other", []):
             request = ImageLookupRequest(
                 digests=list(new.data), options=WriteOptions(namespace=namespace)
             )
             assert body(await cluster.call(images.LOOKUP, request))["Blobs"] == msgspec.to_builtins(
-                blobs
+                expected
             )
 
 
