@@ -8,6 +8,7 @@ import subprocess
 import time
 
 import pytest
+from jepsen_style.fixtures.libraries import shared_libraries
 from jepsen_style.lab.lan import GATEWAY
 
 from tests.support.docs.doc_blocks import ROOT
@@ -27,7 +28,7 @@ printf 'FROM redis:local\\nENTRYPOINT ["sh", "-c", "exec $0 $@ --protected-mode 
 def pack_python(archive):
     """Pack the host's Python, which stands in for the official image."""
     python = os.path.realpath("/usr/bin/python3")
-    libraries = re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", python], text=True))
+    libraries = shared_libraries(python)
     paths = ["/usr/bin/python3", python.replace("/bin/", "/lib/"), "/etc/passwd", *libraries]
     subprocess.run(["tar", "-chf", archive, "--exclude=config-*", *paths], check=True)
 

@@ -2,7 +2,6 @@
 
 import hashlib
 import random
-import re
 import shutil
 import subprocess
 import sys
@@ -10,6 +9,7 @@ import tarfile
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from jepsen_style.fixtures.libraries import shared_libraries
 
 from tests.support.drill.default_site import default_site
 from tests.support.drill.warm_calls import WarmCalls
@@ -56,9 +56,8 @@ for number, run in enumerate(finished):
 
 
 def push_ffmpeg(site):
-    linked = subprocess.check_output(["ldd", "/usr/bin/ffmpeg"], text=True)
     with tarfile.open(site.laptop.host.home / "ffmpeg.tar", "w", dereference=True) as archive:
-        for path in ("/usr/bin/ffmpeg", *sorted(set(re.findall(r"(/\S+) \(0x", linked)))):
+        for path in ("/usr/bin/ffmpeg", *shared_libraries("/usr/bin/ffmpeg")):
             archive.add(path)
     site.laptop.host.run("docker import ffmpeg.tar ffmpeg:local")
     return site.push_image("ffmpeg:local")

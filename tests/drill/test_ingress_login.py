@@ -1,11 +1,11 @@
 """Put sites behind a login on three hosts, and replace every certificate."""
 
 import json
-import re
 import subprocess
 import tarfile
 
 import pytest
+from jepsen_style.fixtures.libraries import shared_libraries
 from jepsen_style.lab.lan import GATEWAY
 from playwright.sync_api import expect, sync_playwright
 
@@ -109,7 +109,7 @@ def log_in(browser, user):
 def import_oauth2_proxy(site):
     program = partner("oauth2-proxy", "oauth2-proxy=7.15", from_path=False)
     # The program needs the dynamic loader, although ldd reports it as static.
-    libraries = re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", "/bin/sh"], text=True))
+    libraries = shared_libraries("/bin/sh")
     for host in site.hosts:
         with tarfile.open(host.home / "login.tar", "w", dereference=True) as archive:
             archive.add(program, "oauth2-proxy")

@@ -6,7 +6,6 @@ import itertools
 import json
 import os
 import random
-import re
 import shutil
 import socket
 import ssl
@@ -16,6 +15,7 @@ import threading
 import time
 
 import pytest
+from jepsen_style.fixtures.libraries import shared_libraries
 
 from nomadpy.demo.client import until
 from tests.support import selection
@@ -56,8 +56,7 @@ def site():
 
 def add_program(app, program):
     """Put a program and its libraries into the project's image."""
-    linked = subprocess.run(["ldd", program], capture_output=True, text=True).stdout
-    files = {path: path for path in re.findall(r"/\S+", linked)} | {f"/bin/{program.name}": program}
+    files = {path: path for path in shared_libraries(program)} | {f"/bin/{program.name}": program}
     for target, source in files.items():
         app.write(f"root{target}", "")
         shutil.copy(source, app.directory / f"root{target}")

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from jepsen_style.fixtures.libraries import shared_libraries
 
 from nomadpy.agent.drivers.shutdown import TaskNotes
 from tests.support import real_cluster as jobs
@@ -133,8 +134,7 @@ def test_a_containers_hard_limits_follow_its_size(cluster, image):
 def build_postgres_image(app, programs):
     """Add this host's PostgreSQL to the test image."""
     binaries = [*programs.iterdir(), *programs.parent.glob("lib/plpgsql.so")]
-    needed = subprocess.run(["ldd", *binaries], capture_output=True, text=True).stdout
-    libraries = set(re.findall(r"(/\S+) \(0x", needed))
+    libraries = shared_libraries(*binaries)
     extensions = [path for path in programs.parent.glob("lib/*.so") if "llvm" not in path.name]
     share = f"/usr/share/postgresql/{programs.parent.name}"
     files = [programs, *extensions, *libraries, share, "/usr/share/zoneinfo"]

@@ -9,11 +9,9 @@ import asyncio
 import contextlib
 import io
 import os
-import re
 import socket
 import sqlite3
 import ssl
-import subprocess
 import sys
 import tarfile
 import threading
@@ -27,6 +25,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from jepsen_style.fixtures.libraries import shared_libraries
 
 from nomadpy.agent.services.certificates import BUNDLE, CERTIFICATE, KEY
 from nomadpy.agent.state.local_state import NodeIdentity
@@ -110,8 +109,7 @@ def cluster(docker: Docker) -> Iterator[RealCluster]:
 @pytest.fixture(scope="module")
 def openssl_image(docker: Docker) -> str:
     """The host's openssl with the libraries it needs, and busybox, as an image."""
-    linked = subprocess.run(["ldd", "/usr/bin/openssl"], capture_output=True, text=True, check=True)
-    files = ["/usr/bin/openssl", *re.findall(r"(/\S+) \(0x", linked.stdout)]
+    files = ["/usr/bin/openssl", *shared_libraries("/usr/bin/openssl")]
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
         for name in files:

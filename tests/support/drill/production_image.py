@@ -8,6 +8,8 @@ import tarfile
 from pathlib import Path
 from typing import NamedTuple
 
+from jepsen_style.fixtures.libraries import shared_libraries
+
 from tests.support.docs.doc_blocks import ROOT
 
 _UID = 999
@@ -36,8 +38,7 @@ def import_base_image(host):
     programs += [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
     programs += [Path("/usr/bin", name) for name in ("redis-cli", "redis-check-rdb")]
     assert programs[-1].exists(), "Redis is missing: install the redis-tools package"
-    linked = subprocess.check_output(["ldd", *programs], text=True)
-    libraries = sorted(set(re.findall(r"(/\S+) \(0x", linked)))
+    libraries = shared_libraries(*programs)
     data = (f"/usr/share/postgresql/{home.name}", "/usr/share/zoneinfo/UTC")
     applets = set(subprocess.check_output(["busybox", "--list"], text=True).split()) - {"busybox"}
     with tarfile.open(host.home / "base.tar", "w", dereference=True) as archive:
