@@ -11,6 +11,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from jepsen_style.fixtures.release import extract
+
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
 from nomadpy.runtime.data_dir_lock import is_locked
@@ -21,14 +23,7 @@ CHECKOUT = Path(__file__).parents[3]
 
 def release(commit: str, directory: Path) -> Path:
     """Extract a release's packages from the history."""
-    directory.mkdir()
-    archive = subprocess.run(
-        ["git", "archive", commit, "nomadpy", "agent"], cwd=CHECKOUT, capture_output=True
-    )
-    assert archive.returncode == 0, (
-        f"this test needs commit {commit}: run git fetch --unshallow\n{archive.stderr.decode()}"
-    )
-    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
+    extract(commit, directory)
     return directory
 
 
