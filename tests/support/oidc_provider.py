@@ -141,9 +141,9 @@ class Provider:
             if flask.request.method == "GET":
                 return '<form method="post"><input name="user"></form>'
             user = flask.request.form["user"]
-            if user not in self.users:
-                return server.create_authorization_response(grant_user=None)
-            return server.create_authorization_response(grant_user=user)
+            grant = server.get_consent_grant(end_user=user)
+            grant_user = user if user in self.users else None
+            return server.create_authorization_response(grant=grant, grant_user=grant_user)
 
         @app.post("/token")
         def token() -> Any:
@@ -272,7 +272,7 @@ def browse(auth_url: str, user: str, **changed: str) -> str:
         )
         response = connection.getresponse()
         body = response.read()
-        assert response.status == 302, (response.status, body)
+        assert response.status == 303, (response.status, body)
         return response.headers["Location"]
     finally:
         connection.close()
