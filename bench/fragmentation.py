@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import concurrent.futures
+import multiprocessing
 import random
 import time
 from collections.abc import Iterator
@@ -163,7 +164,8 @@ def main() -> None:
     heads = " | ".join(f"{mark:.0%}" for mark in MARKS)
     print(f"| algorithm | {heads} | range at 100% | s a run | jobs/s |")
     print("|---|" + "---|" * (len(MARKS) + 3))
-    with concurrent.futures.ProcessPoolExecutor(options.processes) as pool:
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(options.processes, fork) as pool:
         for algorithm in options.algorithms.split(","):
             runs = list(
                 pool.map(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import multiprocessing
 import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
@@ -51,7 +52,8 @@ def _call(product: str, seconds: float) -> list[float]:
 
 
 def main(product: str, callers: int, seconds: float) -> None:
-    with ProcessPoolExecutor(callers) as pool:
+    fork = multiprocessing.get_context("fork")
+    with ProcessPoolExecutor(callers, fork) as pool:
         results = pool.map(_call, [product] * callers, [seconds] * callers)
         print(json.dumps([latency_s for latencies_s in results for latency_s in latencies_s]))
 

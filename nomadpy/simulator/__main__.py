@@ -7,6 +7,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import logging
+import multiprocessing
 import os
 import statistics
 import sys
@@ -226,7 +227,9 @@ def _run_seeds(seeds: Sequence[int], options: argparse.Namespace, *, real: bool)
     settled_s: list[float] = []
     bad = entries = acknowledged = evicted = restores = 0
     virtual_s = 0.0
-    with concurrent.futures.ProcessPoolExecutor(options.jobs) as pool:
+    # The workers inherit the log settings and this module, which they could not import.
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(options.jobs, fork) as pool:
         for verdict in pool.map(scenario.run, seeds):
             entries += verdict.entries
             acknowledged += verdict.acknowledged

@@ -7,6 +7,7 @@ seed to FAILED once it is fixed.
 from __future__ import annotations
 
 import concurrent.futures
+import multiprocessing
 import os
 
 import pytest
@@ -22,7 +23,8 @@ SEEDS = selection.seeds(300 if selection.LONG else 2, failed=FAILED)
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None:
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
         verdicts = list(pool.map(run_seed, SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)

@@ -6,6 +6,7 @@ A failure names its seed; replay it with `./run sim --graphs --seeds SEED --log 
 from __future__ import annotations
 
 import concurrent.futures
+import multiprocessing
 import os
 from typing import Any
 
@@ -27,7 +28,8 @@ def _graphs(seed: int) -> Verdict:
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_jobs_respect_dependencies_and_queue_limits_and_eventually_run() -> None:
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
         verdicts = list(pool.map(_graphs, SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)

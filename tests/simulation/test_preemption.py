@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import functools
+import multiprocessing
 import os
 
 import pytest
@@ -27,7 +28,8 @@ SEEDS = [MANY_EVICTIONS, *selection.seeds(60 if selection.LONG else 1, failed=FA
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_no_placeable_job_waits_and_no_node_is_overcommitted() -> None:
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
         verdicts = list(pool.map(functools.partial(run_seed, crowded=True), SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import functools
+import multiprocessing
 import os
 from collections.abc import Callable
 from typing import Any
@@ -31,7 +32,8 @@ run_real = functools.partial(run_seed, real_agents=True)
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_tasks_run_once_where_servers_want_them_and_leave_nothing_behind() -> None:
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
         verdicts = list(pool.map(run_real, SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import functools
+import multiprocessing
 import os
 
 import pytest
@@ -23,7 +24,8 @@ SEEDS = selection.seeds(60 if selection.LONG else 1, failed=FAILED)
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_every_deployment_ends_and_a_rollback_lands_on_the_last_stable_version() -> None:
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count()) as pool:
+    fork = multiprocessing.get_context("fork")
+    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
         verdicts = list(pool.map(functools.partial(run_seed, updates=True), SEEDS))
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
