@@ -3,7 +3,9 @@
 import re
 import shlex
 import stat
+import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from jepsen_style.lab import disks
 from tests.support import locked_requirements, partners
 from tests.support.cli.screen import TerminalProcess
 from tests.support.docs.doc_blocks import ROOT
+from tests.support.drill.drill_releases import PREVIOUS
 
 _USER = """
 set -e
@@ -33,7 +36,9 @@ PYTHONPATH={ROOT} PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executabl
 
 
 def package_index(suite=""):
-    """Return a directory that stands in for PyPI, with the published files of the locked dependencies."""
+    """Return a directory that stands in for PyPI, with the published files that this version and the previous release have locked."""
+    show = ["git", "show", f"{PREVIOUS}:{locked_requirements.FILE.relative_to(ROOT)}"]
+    locks = [locked_requirements.FILE.read_bytes(), subprocess.check_output(show, cwd=ROOT)]
 
     def download(directory):
         (wheel,) = Path("/usr/share/python-wheels").glob("pip-*.whl")
@@ -45,11 +50,14 @@ def package_index(suite=""):
             "-qd",
             directory,
         )
-        locked = (*pip, "--use-pep517", "--no-deps", "-r", locked_requirements.FILE)
-        partners.install(*locked, f"--python-version={disks.python_version(suite)}")
+        for lock in locks:
+            with tempfile.NamedTemporaryFile(buffering=0) as requirements:
+                requirements.write(lock)
+                locked = (*pip, "--use-pep517", "--no-deps", "-r", requirements.name)
+                partners.install(*locked, f"--python-version={disks.python_version(suite)}")
         partners.install(*pip, "setuptools", "wheel")
 
-    return disks.cached("pypi", locked_requirements.FILE.read_bytes() + suite.encode(), download)
+    return disks.cached("pypi", b"".join(locks) + suite.encode(), download)
 
 
 class Laptop:
