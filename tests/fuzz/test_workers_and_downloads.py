@@ -110,18 +110,18 @@ def test_a_deeply_nested_report_of_dependencies_is_unreadable():
     assert "unreadable" in failure.summary
 
 
-def test_a_name_that_is_not_text_is_rejected():
+@pytest.mark.parametrize("parameters", ["name*=a; name*0=b", "name*=unicode_escape''%5Cud800"])
+def test_a_name_that_is_not_text_is_rejected(parameters):
     with pytest.raises(ValueError, match="a name"):
-        parameter_of("form-data; name*=unicode_escape''%5Cud800", "name")
+        parameter_of(f"form-data; {parameters}", "name")
 
 
-def test_a_name_with_numbered_and_plain_parts_is_rejected_or_read_from_its_numbered_parts():
-    """RFC 2231 does not define this mix, and Python's versions differ."""
-    try:
-        outcome = parameter_of("form-data; name*=a; name*0=b", "name")
-    except ValueError as error:
-        outcome = str(error).partition(":")[0]
-    assert outcome in ("b", "a name has both numbered and plain parts")
+@pytest.mark.parametrize(
+    ("parameters", "expected"),
+    [('name="; name*=a; name*0=b"', "; name*=a; name*0=b"), ("name*0=a; name*1*=%62", "ab")],
+)
+def test_quoted_text_and_numbered_parts_are_not_taken_for_mixed_parts(parameters, expected):
+    assert parameter_of(f"form-data; {parameters}", "name") == expected
 
 
 RESPONSE = (

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from email.message import Message
 from email.utils import collapse_rfc2231_value
 
 MAX_LENGTH = 2048
 """Enough for both forms of the longest file name. `email` takes quadratic time for a value with many semicolons."""
+_QUOTED = re.compile(r'"(?:[^"\\]|\\.)*+"?', re.DOTALL)
+_MIXED = "a name has both numbered and plain parts"
 
 
 def parameter_of(disposition: str, name: str) -> str | None:
@@ -18,6 +21,8 @@ def parameter_of(disposition: str, name: str) -> str | None:
         raise ValueError(
             f"a Content-Disposition header exceeds {MAX_LENGTH} characters; use a shorter name"
         )
+    if _has_mixed_parts(disposition, name):
+        raise ValueError(f"{_MIXED}: {disposition!a}")
     headers = Message()
     try:
         headers["Content-Disposition"] = disposition.encode().decode()
@@ -30,5 +35,12 @@ def parameter_of(disposition: str, name: str) -> str | None:
     except UnicodeError as cause:
         raise ValueError(f"a name is not UTF-8: {disposition!a}") from cause
     except TypeError as cause:
-        raise ValueError(f"a name has both numbered and plain parts: {disposition!a}") from cause
+        raise ValueError(f"{_MIXED}: {disposition!a}") from cause
     return values[0] if values else None
+
+
+def _has_mixed_parts(disposition: str, name: str) -> bool:
+    """Whether both `name*` and `name*0` appear. Newer versions of `email` silently drop the first."""
+    part = rf";\s*+{re.escape(name)}\*(\d*+)\*?\s*+="
+    numbers = re.findall(part, _QUOTED.sub("", disposition), re.IGNORECASE)
+    return "" in numbers and any(numbers)
