@@ -1,4 +1,4 @@
-"""Derive the version from the git commit, as in 0.5.0+g4925dc58.
+"""Derive the version from the git commit, as in 0.6.0+g4925dc58.
 
 A commit has the same version as a checkout, a `git archive`, and an installed package. Build plugins such as hatch-vcs
 cannot provide that: they freeze a checkout's version at installation, and need tags to version an archive. Reading the
@@ -13,7 +13,7 @@ import contextlib
 import re
 from pathlib import Path
 
-RELEASE = "0.5.0"
+RELEASE = "0.6.0"
 ROOT = Path(__file__).resolve().parents[1]
 
 _ARCHIVED_COMMIT = "$Format:%H$"

@@ -20,7 +20,7 @@ from nomadpy.fsm.commands import Command
 from nomadpy.runtime.errors import InvalidRequestError, LogFormatError
 
 LOWEST = 1
-HIGHEST = 15
+HIGHEST = 16
 
 FIRST_TAGS = {
     1: 1,
@@ -38,6 +38,7 @@ FIRST_TAGS = {
     13: 123,
     14: 124,
     15: 142,
+    16: 149,
 }
 """Tags are assigned in order, so a command belongs to the newest format whose first tag is not above its own."""
 

@@ -45,6 +45,7 @@ def test_command_belongs_to_the_format_that_introduced_its_tag() -> None:
     assert formats.format_of_tag(123) == 13
     assert formats.format_of_tag(124) == 14
     assert formats.format_of_tag(141) == 14
+    assert formats.format_of_tag(148) == 15
     assert max(formats.FIRST_TAGS) == formats.HIGHEST
     assert formats.format_of_tag(10_000) == formats.HIGHEST
 

@@ -1,4 +1,4 @@
-"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9 to 14.
+"""Keep newer tables out of the state of a cluster that can still be downgraded to log format 9 to 15.
 
 An older server keeps every table index that it finds in a snapshot, and includes them in its state checksum. After a
 downgrade, a server that loaded such a snapshot would appear to differ from one that replayed the log. So newer tables stay
@@ -32,6 +32,9 @@ _TABLES_OF_FORMAT_13 = _TABLES_OF_FORMAT_12.union(("service_faults",))
 _TABLES_OF_FORMAT_14 = _TABLES_OF_FORMAT_13.union(
     ("alloc_results", "releases", "run_blobs", "run_clock", "run_notices", "runs")
 )
+_TABLES_OF_FORMAT_15 = _TABLES_OF_FORMAT_14.union(
+    "join_history run_archive_usage run_early_deletions run_locator run_segments workers".split()
+)
 _TABLES_BY_FORMAT = {
     9: TABLES_OF_FORMAT_9,
     10: _TABLES_OF_FORMAT_10,
@@ -39,6 +42,7 @@ _TABLES_BY_FORMAT = {
     12: _TABLES_OF_FORMAT_12,
     13: _TABLES_OF_FORMAT_13,
     14: _TABLES_OF_FORMAT_14,
+    15: _TABLES_OF_FORMAT_15,
 }
 
 

@@ -17,8 +17,8 @@ from pathlib import Path
 from nomadpy import __version__
 from tests.support.upgrade.joined_cluster import CHECKOUT, release
 
-PREVIOUS = "e29ff513"
-PREVIOUS_VERSION = f"0.4.0+g{PREVIOUS}"
+PREVIOUS = "8cf0ff64"
+PREVIOUS_VERSION = f"0.5.0+g{PREVIOUS}"
 SITE_PACKAGES = Path(sysconfig.get_path("purelib"))
 DEPENDENCIES = "/opt/dependencies"
 """Where hosts mount SITE_PACKAGES, whose parent directories the service's user may not be able to read."""
