@@ -1,9 +1,5 @@
 """nomadpy: a distributed orchestrator that is compatible with Nomad's API."""
 
-import sys
-
-from nomadpy._compat import FormerNames
-
 # mypy knows the name; importing typing itself would cost half a megabyte in every task supervisor.
 TYPE_CHECKING = False
 
@@ -21,6 +17,3 @@ else:
         from nomadpy.version import running_version
 
         return globals().setdefault(name, running_version())
-
-
-sys.meta_path.insert(0, FormerNames)

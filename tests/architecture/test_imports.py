@@ -53,8 +53,8 @@ def test_large_packages_are_grouped_by_subject(import_graph):
     assert {name for name, size in sizes.items() if size > MAX_MODULES} == FLAT_PACKAGES
 
 
-def test_modules_have_plain_names_outside_of_the_sdk_and_compat(import_graph):
-    marked = re.compile(r"nomadpy(?!\.sdk|\._compat).*\._[a-z]")
+def test_modules_have_plain_names_outside_of_the_sdk(import_graph):
+    marked = re.compile(r"nomadpy(?!\.sdk).*\._[a-z]")
     assert list(filter(marked.match, import_graph.modules)) == []
 
 

@@ -13,8 +13,7 @@ def files_matching(pattern, *packages):
 
 def test_only_the_entry_points_name_the_cli():
     found = files_matching(r"""nomadpy(\.| import )cli\b|["']\.*cli\.\w""", "nomadpy", "agent")
-    # _compat lists the CLI's former names.
-    others = [name for name in found if not name.startswith(("nomadpy/cli/", "nomadpy/_compat/"))]
+    others = [name for name in found if not name.startswith("nomadpy/cli/")]
     assert sorted(others) == ["nomadpy/__main__.py"]
 
 

@@ -163,8 +163,6 @@ def test_the_product_contains_no_deliberate_faults() -> None:
         for file in sorted((ROOT / directory).rglob("*.py"))
     ]
     assert len(files) > 100
-    # It has only the names that a release exported, and calls the kit for the rest.
-    files.remove(ROOT / "nomadpy/_compat/mutation_names.py")
     for file in files:
         text = file.read_text()
         assert file.name != "mutations.py"

@@ -38,7 +38,6 @@ _RULE_PATH = re.compile(
 """Pure modules that make the decisions which the marked modules carry out."""
 
 EXEMPT = {
-    "nomadpy/_compat/": "it only forwards former names",
     "nomadpy/demo/": "it runs a throwaway cluster",
     "nomadpy/simulator/": "it is a test tool, which tests/simulation checks with broken builds",
 }

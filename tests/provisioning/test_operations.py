@@ -248,27 +248,6 @@ def test_a_restore_builds_three_servers_or_says_that_it_has_one(
     assert (len(hosts.servers), "tolerates no server failure" in output) == (servers, servers == 1)
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_a_program_adds_a_host_through_the_released_names(hosts, capsys):
-    from nomadpy.cli.commands.cluster.remote.hosts import Connections, api
-    from nomadpy.cli.commands.cluster.remote.servers import server_health
-    from nomadpy.cli.commands.cluster.remote.setup import Addition, open_new_hosts
-
-    from nomadpy.cli.core.command import Call
-    from nomadpy.cli.core.flags import Options
-    from nomadpy.provisioning.inventory import members
-
-    client = api(call := Call(Options({"server": True}), []))
-    with Connections(call) as connections:
-        (host,) = open_new_hosts(connections, [NEW], members(client))
-        assert (host.agent, host.facts["agent"], host.facts["hostname"]) == ({}, None, "h4")
-        addition = Addition(call, client, [host], members(client))
-        assert "  Join the cluster as a server" in addition.plan(connections)
-        addition.run()
-    assert host.agent["server_id"] == server_health(client)[-1]["ID"]
-    assert "h4 is running" in capsys.readouterr().out
-
-
 def test_init_changes_nothing_if_a_later_host_is_in_another_cluster(hosts, cluster):
     assert "already in a cluster" in cluster(f"init -ssh {NEW} root@192.0.2.2", fails=True)
     assert hosts.steps == []

@@ -160,7 +160,6 @@ def test_importing_the_sdk_loads_no_daemon_code():
         "acl",
         "runtime",
         "hcl",
-        "_compat",
     }
     assert {"asyncio", "aiohttp", "pytest", "websockets"}.isdisjoint(modules)
 

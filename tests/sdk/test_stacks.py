@@ -9,8 +9,6 @@ import pytest
 
 from nomadpy import sdk
 from nomadpy.api_client.client import Client
-from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import Options
 from nomadpy.cli.main import main
 from nomadpy.sdk.testing import dev_agent
 from tests.support.cli.screen import TerminalProcess
@@ -125,25 +123,6 @@ def test_a_rollback_sends_exactly_the_fields_that_the_server_has(client, plan, m
     assert registered[-1]["TaskGroups"][0]["Tasks"][0].keys() & {"Future", "KillSignal"} == {
         "Future"
     }
-
-
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_a_program_can_still_deploy_with_the_clis_former_classes(client, plan, capsys):
-    from nomadpy.cli.progress.stack_rollout import follow_stack, stop_jobs
-    from nomadpy.cli.stacks.release import StackRelease, rerun_exited
-
-    def review(former):
-        former.show()
-        former.check()
-        rerun_exited(call.client, former)
-
-    call, new = Call(Options({"address": client.settings.address}), []), plan("former")
-    release = StackRelease(call, new.state, new.checked.stack)
-    assert release.conclude(follow_stack(call, release.apply(review).registered)) == 0
-    stop_jobs(call, [{"ID": "former", "Namespace": "default"}])
-    call.client.close()
-    assert 'former: create\nRegistered job "former"' in capsys.readouterr().out
-    assert client.stack_history("former")[0].status == "deployed"
 
 
 def test_up_fails_while_an_unchanged_service_is_crashing(client, tmp_path, capsys):

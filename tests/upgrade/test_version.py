@@ -61,14 +61,13 @@ def install(source: Path) -> Path:
 def repository(tmp_path: Path) -> Path:
     """A repository with the project's packaging and version files."""
     path = tmp_path / "repository"
-    (path / "nomadpy/_compat").mkdir(parents=True)
+    (path / "nomadpy").mkdir(parents=True)
     for name in (
         "pyproject.toml",
         "README.md",
         ".gitattributes",
         ".gitignore",
         "nomadpy/__init__.py",
-        "nomadpy/_compat/__init__.py",
     ):
         shutil.copy(ROOT / name, path / name)
     # These tests may themselves run from an archive.

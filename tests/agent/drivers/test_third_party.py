@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import types
 from importlib.metadata import EntryPoint
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -162,24 +161,3 @@ async def test_driver_names_cannot_be_registered_twice() -> None:
     assert (await drivers["plain"].fingerprint()) == DriverFingerprint(
         detected=True, healthy=True, description="Healthy"
     )
-
-
-def test_a_driver_may_import_the_package_by_its_former_name(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Drivers written for earlier releases do this."""
-    (tmp_path / "former_driver.py").write_text(
-        """import agent.drivers.base
-from agent.drivers.plugin import TaskDriver
-import nomadpy.agent.drivers.base
-
-assert agent.drivers.base is nomadpy.agent.drivers.base
-assert agent.drivers.base.__spec__.name == "nomadpy.agent.drivers.base"
-
-class Former(TaskDriver):
-    pass
-"""
-    )
-    monkeypatch.syspath_prepend(tmp_path)
-    entry = EntryPoint("former", "former_driver:Former", third_party.GROUP)
-    assert isinstance(third_party.load({}, (), offered=[entry])["former"], TaskDriver)
