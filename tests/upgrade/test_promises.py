@@ -30,6 +30,7 @@ RECORDED_FORMATS = {
     "6dcfe89": 14,
     "e29ff51": 14,
     "36d8479": 15,
+    "8cf0ff6": 15,
 }
 """The log format of each commit that has a data directory in recorded/."""
 

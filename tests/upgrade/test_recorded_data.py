@@ -38,13 +38,14 @@ REWRITTEN_FIELDS = {"ModifyIndex", "ModifyTime"}
 # Blocked evaluations are retried on this machine's nodes, and deployments report the result.
 REEVALUATED_FIELDS = {"SnapshotIndex", "ClassEligibility", "FailedTGAllocs", "WaitsFor"}
 
-LATEST = Path(__file__).parent / "recorded/e29ff51.tar.xz"
+LATEST = Path(__file__).parent / "recorded/8cf0ff6.tar.xz"
 THIRD_RELEASE = Path(__file__).parent / "recorded/d3f5f84.tar.xz"
 FORMAT_13 = Path(__file__).parent / "recorded/cc75a02.tar.xz"
 # These have `full/`, with a row in every table.
 WITH_EVERY_TABLE = [
     Path(__file__).parent / f"recorded/{commit}.tar.xz"
     for commit in (
+        "8cf0ff6",
         "36d8479",
         "e29ff51",
         "6dcfe89",
