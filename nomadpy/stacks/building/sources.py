@@ -20,7 +20,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line
 
 MAX_COPIED_ENTRIES = 100
-_IGNORED_EDITS = ("the directory has changed", "the file has changed", "the stack's value")
+_IGNORED_EDITS = ("its local changes", "the stack's value")
 """These findings explain why an edit has no effect, so they are always shown."""
 
 
@@ -37,6 +37,9 @@ class Sources:
     profiles: Sequence[str] = ()
     variables: Variables | None = None
     reseed: Sequence[str] = ()
+    keep_volumes: Sequence[str] = ()
+    """The mounted paths whose volumes stay as they are, whatever the local files hold."""
+    start_empty: bool = False
     copy_volumes: bool = False
     copy_from: str = ""
     """With `copy_volumes`, HOST[:PROJECT] or `local`."""
