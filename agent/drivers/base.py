@@ -145,6 +145,8 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether NET_RAW is a default capability inside `network_namespace`."""
     has_result: bool = False
     """Whether its stdout is part of a run's result, and so must be exact."""
+    keeps_files: bool = False
+    """Whether a restart keeps what the task wrote outside its mounts; see KeepsFiles in cleanup.py."""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):

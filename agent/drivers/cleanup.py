@@ -17,6 +17,19 @@ class PurgesTasks(Protocol):
 
 
 @runtime_checkable
+class KeepsFiles(Protocol):
+    """A driver that can restart a task with the files that it wrote outside its mounts."""
+
+    async def shelve_task(self, task_id: str, paths: TaskPaths) -> None:
+        """Like `purge_task`, but keep those files for the next start."""
+        ...
+
+    async def discard_files(self, task_id: str, paths: TaskPaths) -> None:
+        """Like `purge_task`, and also remove what `shelve_task` kept."""
+        ...
+
+
+@runtime_checkable
 class MountsVolumes(Protocol):
     """A driver whose config can mount storage in addition to the task's `volume_mount` blocks."""
 

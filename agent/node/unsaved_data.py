@@ -66,6 +66,6 @@ def _describe(subject: HookedTask, changed: list[str]) -> str:
         volume = f'add a volume such as "{name}-{posixpath.basename(path)}:{path}"'
         advice = "move it to a directory with a volume" if path == "/" else volume
         sentences.append(
-            f"It seems to keep data in {path}, which a restart discards: save the data, and {advice}."
+            f"It seems to keep data in {path}, which a deployment discards: save the data, and {advice}."
         )
     return one_line(" ".join(sentences))[:1000]

@@ -93,6 +93,8 @@ class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
     history: RestartHistory = RestartHistory()
     remains: bool = False
     restart_at_ns: int = 0
+    has_kept_files: bool = False
+    """The driver may hold the task's files for a restart, and must discard them when the allocation ends."""
 
 
 class Phase(enum.Enum):
@@ -166,6 +168,10 @@ class TaskMachine:
     def discarded(self) -> None:
         """Record that the driver has removed the exited task."""
         self._set(remains=False)
+
+    def note_kept_files(self, *, exist: bool) -> None:
+        """Record whether the driver may hold the task's files."""
+        self._set(has_kept_files=exist)
 
     def handle(self, event: Event, now_ns: int) -> list[Instruction]:
         """Handle one event. Events that do not apply to the current phase are ignored."""

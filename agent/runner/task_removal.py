@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from nomadpy.agent.drivers.base import Driver, TaskConfig, TaskHandle, TaskPaths
-from nomadpy.agent.drivers.cleanup import PurgesTasks
+from nomadpy.agent.drivers.cleanup import KeepsFiles, PurgesTasks
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NotFoundError
 
@@ -31,6 +31,26 @@ async def purge_task(driver: Driver | None, task_id: str, paths: TaskPaths) -> s
     try:
         if isinstance(driver, PurgesTasks):
             await driver.purge_task(task_id, paths)
+    except Exception as cause:  # noqa: BLE001 - as in remove_task
+        return _describe(task_id, cause)
+    return ""
+
+
+async def shelve_task(driver: Driver | None, task_id: str, paths: TaskPaths) -> str:
+    """Like `purge_task`, but keep the task's files for its next start."""
+    try:
+        if isinstance(driver, KeepsFiles):
+            await driver.shelve_task(task_id, paths)
+    except Exception as cause:  # noqa: BLE001 - as in remove_task
+        return _describe(task_id, cause)
+    return ""
+
+
+async def discard_files(driver: Driver | None, task_id: str, paths: TaskPaths) -> str:
+    """Remove what `shelve_task` kept. Returns why something may remain, or ""."""
+    try:
+        if isinstance(driver, KeepsFiles):
+            await driver.discard_files(task_id, paths)
     except Exception as cause:  # noqa: BLE001 - as in remove_task
         return _describe(task_id, cause)
     return ""

@@ -37,7 +37,13 @@ from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.observers import ExplainsExits, TaskChange
 from nomadpy.agent.runner.resize import TaskResize
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskRecord, TaskSpec
-from nomadpy.agent.runner.task_removal import abort_start, purge_task, remove_task
+from nomadpy.agent.runner.task_removal import (
+    abort_start,
+    discard_files,
+    purge_task,
+    remove_task,
+    shelve_task,
+)
 from nomadpy.agent.runner.task_setup import TaskSetup
 from nomadpy.agent.services.certificates import CredentialsError
 from nomadpy.models.allocations import interruptions
@@ -250,17 +256,23 @@ class TaskRunner:
     @property
     def is_clean(self) -> bool:
         """Whether `clean_up` has nothing to do."""
-        return not (self.machine.record.remains or self._unsaved) and self._setup.hooks.is_clean
+        return not (self._has_leftovers or self._unsaved) and self._setup.hooks.is_clean
 
     @property
     def is_undone(self) -> bool:
         """Whether the dead task has left nothing on the host, except records that remain because the disk is full."""
-        return not self.machine.record.remains and self._setup.hooks.is_undone
+        return not self._has_leftovers and self._setup.hooks.is_undone
+
+    @property
+    def _has_leftovers(self) -> bool:
+        return self.machine.record.remains or self.machine.record.has_kept_files
 
     async def clean_up(self) -> None:
         """Remove what a dead task's driver and hooks left behind, and make sure that its final state is stored."""
         if self.machine.record.remains:
             await self._destroy()
+        if self.machine.record.has_kept_files:
+            await self._discard_files()
         if self._unsaved:
             await self._save()
         await self._setup.hooks.stop_rest()
@@ -518,7 +530,11 @@ class TaskRunner:
         else:
             self._log.exception("unexpected error in task step", step="launch")
             message = f"internal error in launch: {cause!r}"
-        if leftover := await abort_start(self._setup.driver(), config):
+        if config.keeps_files:
+            leftover = await self._purge()
+        else:
+            leftover = await abort_start(self._setup.driver(), config)
+        if leftover:
             message += f". Cleanup also failed and will be retried: {leftover}"
         await self._setup.hooks.stop()
         recoverable = cause.recoverable if isinstance(cause, DriverError) else True
@@ -619,7 +635,11 @@ class TaskRunner:
             driver = self._context.drivers.get(self._setup.task.driver)
             if driver is None:
                 return f'driver "{self._setup.task.driver}" not found on this node'
-            if reason := await remove_task(driver, self.task_id, self._setup.paths):
+            if self._setup.keeps_files:
+                reason = await self._purge()
+            else:
+                reason = await remove_task(driver, self.task_id, self._setup.paths)
+            if reason:
                 return reason
             self.machine.discarded()
             self._unverified = False
@@ -633,8 +653,21 @@ class TaskRunner:
                 await asyncio.sleep(backoff.next_s())
 
     async def _purge(self) -> str:
+        """Stop every attempt, and remove all but the files that a restart keeps. Returns why that failed, or ""."""
         driver = self._context.drivers.get(self._setup.task.driver)
-        return await purge_task(driver, self.task_id, self._setup.paths)
+        if not self._setup.keeps_files:
+            return await purge_task(driver, self.task_id, self._setup.paths)
+        if not self.machine.record.has_kept_files:
+            self.machine.note_kept_files(exist=True)
+            await self._save()
+        return await shelve_task(driver, self.task_id, self._setup.paths)
+
+    async def _discard_files(self) -> None:
+        driver = self._context.drivers.get(self._setup.task.driver)
+        if not await discard_files(driver, self.task_id, self._setup.paths):
+            self.machine.note_kept_files(exist=False)
+            self.machine.discarded()
+            await self._save()
 
     @property
     def _can_purge(self) -> bool:

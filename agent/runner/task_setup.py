@@ -31,6 +31,7 @@ from nomadpy.agent.drivers.base import (
     TaskPaths,
     UsesCgroups,
 )
+from nomadpy.agent.drivers.cleanup import KeepsFiles
 from nomadpy.agent.hooks.base import HookedAlloc, HookNetwork, Prepared, SetupError, combined
 from nomadpy.agent.hooks.executor import HookWalk
 from nomadpy.agent.protection.share import default_process_limit
@@ -47,7 +48,7 @@ from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.models.image_pins import pulled_pin
 from nomadpy.models.images import LoadPlan
-from nomadpy.models.jobs.stack_meta import is_converted
+from nomadpy.models.jobs.stack_meta import is_converted, keeps_container_files
 from nomadpy.models.jobs.task import Task
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
@@ -232,6 +233,17 @@ class TaskSetup:
             raise SetupError(f'driver "{self.task.driver}" not found on this node')
         return driver
 
+    @property
+    def keeps_files(self) -> bool:
+        """Whether a restart keeps what the task wrote outside its mounts. An attached task runs only once."""
+        job = self.alloc.job
+        return (
+            job is not None
+            and keeps_container_files(job.meta)
+            and not (self.task.config or {}).get("attach")
+            and isinstance(self._context.drivers.get(self.task.driver), KeepsFiles)
+        )
+
     async def prepare(self, attempt: int) -> TaskConfig:
         """Prepare a start. attempt: the start number, from 1. Raises NomadError, leaving nothing behind."""
         context, task = self._context, self.task
@@ -322,6 +334,7 @@ class TaskSetup:
             raw_sockets=prepared.raw_sockets,
             hostname=prepared.network.hostname if prepared.network else "",
             has_result=is_of_run(alloc),
+            keeps_files=self.keeps_files,
             log_max_files=log_config.max_files if log_config else 10,
             log_max_file_mb=log_config.max_file_size_mb if log_config else 10,
             log_disabled=log_config.disabled if log_config else False,

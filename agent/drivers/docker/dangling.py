@@ -16,6 +16,7 @@ from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 from nomadpy.agent.drivers.docker.join import PROGRAM, SUFFIX
+from nomadpy.agent.drivers.docker.kept_containers import FILES_LABEL, remove_saved_files
 from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX, DanglingPolicy
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
@@ -104,6 +105,8 @@ class DanglingContainers:
             if not self._policy.dry_run:
                 await self._engine.remove(container["Id"])
                 await self._engine.remove(f"{name}{SUFFIX}")
+                if task_id := container["Labels"].get(FILES_LABEL):
+                    await remove_saved_files(self._engine, task_id)
                 if owner is not None:
                     owner.removed(alloc_id, f"container {container['Id'][:12]}")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -57,6 +58,7 @@ from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
     EngineUnreachableError,
+    parse_timestamp,
 )
 from nomadpy.agent.drivers.docker.exec import run_command, run_hooks
 from nomadpy.agent.drivers.docker.exit_status import (
@@ -70,12 +72,19 @@ from nomadpy.agent.drivers.docker.files.seeding import Seeder
 from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
 from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
+from nomadpy.agent.drivers.docker.kept_containers import (
+    LastStart,
+    base_image,
+    find_kept,
+    reuse_or_create,
+)
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.named_containers import (
     create_named,
     joins_processes,
     remove_named,
     remove_quietly,
+    stop_named,
 )
 from nomadpy.agent.drivers.docker.network import driver_network, port_map
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
@@ -136,6 +145,7 @@ class _Task:
         self.hook_error = ""
         self.seen_running = False
         self.predates_boot = False
+        self.earlier_oom = ""
         self.cgroups: list[str] = []
         self.attachment: Attachment | None = None
         self.log: LogFollower | None = None
@@ -331,10 +341,13 @@ class DockerDriver:
     async def start(self, task: TaskConfig) -> Started:
         """Create and start the container, fetching the image first if `make_ready` was not called.
 
-        Raises DriverError, leaving no container behind.
+        Raises DriverError, leaving no container behind. If the task keeps its files, `shelve_task` cleans up instead.
         """
         task, config = await self._checked(task)
         fetched = task.fetched.get("image", "")
+        if task.keeps_files and (kept := await find_kept(self._engine, task)):
+            # The files belong to that image, even if its tag has moved.
+            fetched = base_image(kept)
         image = await self._images.take(fetched) if fetched else ""
         warning = task.fetched.get("warning", "")
         if not image:
@@ -348,7 +361,7 @@ class DockerDriver:
             raise
         if error := await self._run_hooks(self._tasks[task.id], "post_start", POST_START_TIMEOUT_S):
             await self.stop(task.id, signal=task.kill_signal, timeout_s=task.kill_timeout_s)
-            await self.destroy(task.id)
+            await self._release(task.id, remove=not task.keeps_files)
             raise DriverError(error)
         return msgspec.structs.replace(started, warnings=[warning]) if warning else started
 
@@ -379,7 +392,8 @@ class DockerDriver:
         try:
             return await self._start_in(task, config, image, helper)
         except BaseException:
-            await remove_quietly(self._engine, helper)
+            if not task.keeps_files:
+                await remove_quietly(self._engine, helper)
             raise
 
     async def _maintain(self) -> None:
@@ -426,6 +440,7 @@ class DockerDriver:
             )
         container = await self._create(task, config, body)
         follows = self._collects_logs(task)
+        since_ns, earlier_oom = await self._earlier_runs(task, container)
 
         async def launch() -> dict[str, Any]:
             await self._engine.start(container)
@@ -438,7 +453,9 @@ class DockerDriver:
         try:
             await flush_volume_options(self._engine, container, body)
             if follows:
-                await asyncio.to_thread(LogFollower.begin, _prefix(task), _position_path(task))
+                await asyncio.to_thread(
+                    LogFollower.begin, _prefix(task), _position_path(task), since_ns
+                )
             await self._give_secrets(container, task)
             for copy in copies:
                 await give_secrets(self._engine, container, copy)
@@ -446,7 +463,8 @@ class DockerDriver:
         except BaseException as error:
             # The daemon may have restarted with another cgroup driver.
             self._info = None
-            await remove_quietly(self._engine, container)
+            if not task.keeps_files:
+                await remove_quietly(self._engine, container)
             if isinstance(error, EngineError | OSError):
                 raise DriverError(
                     f"Failed to start container {container[:12]}: {error}",
@@ -454,6 +472,7 @@ class DockerDriver:
                 ) from error
             raise
         self._adopt(task, container, image, health_of(facts), tty=spec.tty, follows=follows)
+        self._tasks[task.id].earlier_oom = earlier_oom
         await self._track(self._tasks[task.id], facts)
         if config.attach:
             self._tasks[task.id].attachment = Attachment(self._engine, container, launch_attached)
@@ -464,10 +483,19 @@ class DockerDriver:
             "follows": follows,
             "boot_id": process.boot_id(),
         }
+        if earlier_oom:
+            state["earlier_oom"] = earlier_oom
         return Started(
             handle=TaskHandle(driver=self.name, task_id=task.id, state=state),
             network=driver_network(config, facts, spec.ports),
         )
+
+    async def _earlier_runs(self, task: TaskConfig, container: str) -> tuple[int, str]:
+        """Return the time at which a kept container's old log ends, and its last OOM kill."""
+        if not task.keeps_files or task.attempt == 1:
+            return 0, ""
+        now_ns = parse_timestamp((await self._engine.info())["SystemTime"])
+        return now_ns, await asyncio.to_thread(docker_host.oom_record, container)
 
     async def recover(self, handle: TaskHandle, task: TaskConfig) -> None:
         """Find the container by ID, or by name and labels if no ID was saved. Raises TaskNotFoundError.
@@ -494,12 +522,14 @@ class DockerDriver:
             )
         if not container and facts["State"].get("Status") in NEVER_STARTED:
             # The previous agent process exited between creating the container and starting it.
-            await remove_named(self._engine, task.alloc_id, task.task)
+            await self._abandon_start(task)
             raise TaskNotFoundError(f"the container of task {handle.task_id} was never started")
+        if not container and await asyncio.to_thread(LastStart(task.paths).is_latest, facts):
+            raise TaskNotFoundError(f"the container of task {handle.task_id} was not restarted")
         if not container and started_before_crash(facts["State"]):
-            await remove_named(self._engine, task.alloc_id, task.task)
+            await self._abandon_start(task)
             raise TaskNotFoundError(f"the host crashed while task {handle.task_id} was starting")
-        image = str(facts.get("Image", ""))
+        image = base_image(facts) if "Image" in facts else ""
         self._images.hold(image)
         self._adopt(
             task,
@@ -509,6 +539,7 @@ class DockerDriver:
             tty=bool(handle.state.get("tty", facts["Config"].get("Tty", False))),
             follows=self._collects_logs(task),
         )
+        self._tasks[task.id].earlier_oom = handle.state.get("earlier_oom", "")
         started_in = handle.state.get("boot_id")
         self._tasks[task.id].predates_boot = self._engine.is_local() and started_in not in (
             None,
@@ -517,6 +548,10 @@ class DockerDriver:
         if task.config.get("attach"):
             self._tasks[task.id].attachment = Attachment(self._engine, str(facts["Id"]), None)
         await self._track(self._tasks[task.id], facts)
+
+    async def _abandon_start(self, task: TaskConfig) -> None:
+        if not task.keeps_files:
+            await remove_named(self._engine, task.alloc_id, task.task)
 
     async def wait(self, task_id: str) -> ExitResult:
         """Wait for the container to exit and its log to be complete, even across daemon restarts."""
@@ -590,19 +625,25 @@ class DockerDriver:
 
     async def destroy(self, task_id: str) -> None:
         """Remove the container and its log position file."""
-        task = self._tasks.pop(task_id, None)
-        if task is None:
+        if task_id not in self._tasks:
             # An earlier agent process may have died in the middle of this.
             alloc_id, _, name = task_id.partition("/")
             await remove_named(self._engine, alloc_id, name, include_task=self._policy.gc.container)
+        await self._release(task_id, remove=True)
+
+    async def _release(self, task_id: str, *, remove: bool) -> None:
+        """Stop managing a task, if this process does. remove: also remove its containers."""
+        task = self._tasks.pop(task_id, None)
+        if task is None:
             return
         await _cancel(task.follower)
         await self._cpu.remove(task_id)
         try:
-            if self._policy.gc.container:
+            if remove and self._policy.gc.container:
                 await self._engine.remove(task.container)
-            # Always try: a task restored from an earlier agent process has no record of its network.
-            await docker_join.close_network(self._engine, task.config)
+            if remove:
+                # Always try: a task restored from an earlier agent process has no record of its network.
+                await docker_join.close_network(self._engine, task.config)
         finally:
             self._images.release(task.image)
         await asyncio.to_thread(notes_of(task.config).remove)
@@ -613,12 +654,32 @@ class DockerDriver:
 
     async def purge_task(self, task_id: str, paths: TaskPaths) -> None:
         """See PurgesTasks."""
-        if task_id in self._tasks:
-            await self.destroy(task_id)
+        await self._purge(task_id, paths, include_kept=False)
+
+    async def shelve_task(self, task_id: str, paths: TaskPaths) -> None:
+        """See KeepsFiles."""
         alloc_id, _, name = task_id.partition("/")
-        await remove_named(self._engine, alloc_id, name, include_task=self._policy.gc.container)
-        for purpose in ("", NETWORK_HELPER):
-            await asyncio.to_thread(MountStage(paths.task, purpose).release)
+        container = await stop_named(self._engine, alloc_id, name)
+        await self._release(task_id, remove=False)
+        await _release_stages(paths)
+        if container is not None:
+            await asyncio.to_thread(LastStart(paths).save, container)
+
+    async def discard_files(self, task_id: str, paths: TaskPaths) -> None:
+        """See KeepsFiles."""
+        await self._purge(task_id, paths, include_kept=True)
+
+    async def _purge(self, task_id: str, paths: TaskPaths, *, include_kept: bool) -> None:
+        await self._release(task_id, remove=True)
+        alloc_id, _, name = task_id.partition("/")
+        await remove_named(
+            self._engine,
+            alloc_id,
+            name,
+            include_task=self._policy.gc.container,
+            include_kept=include_kept,
+        )
+        await _release_stages(paths)
 
     async def sweep_containers(self, owner: ContainerOwner) -> None:
         """See SweepsContainers."""
@@ -727,7 +788,9 @@ class DockerDriver:
         if self._engine.is_absent():
             return 0
         tasks = await asyncio.to_thread(_directories_in, root)
-        return sum([await remove_named(self._engine, alloc_id, task) for task in tasks])
+        return sum(
+            [await remove_named(self._engine, alloc_id, task, include_kept=True) for task in tasks]
+        )
 
     # -- containers ----------------------------------------------------------------------------
 
@@ -762,7 +825,10 @@ class DockerDriver:
         self, task: TaskConfig, config: DockerTaskConfig, body: dict[str, Any]
     ) -> str:
         attempts = config.container_exists_attempts or self._policy.container_exists_attempts
-        return await create_named(self._engine, task, body, attempts)
+        create = partial(create_named, self._engine, task, attempts=attempts)
+        if task.keeps_files:
+            return await reuse_or_create(self._engine, task, body, create)
+        return await create(body)
 
     async def _stop_signal(self, task: _Task) -> str:
         """Return the image's STOPSIGNAL, or Docker's default."""
@@ -862,6 +928,11 @@ async def _run_follower(follower: LogFollower, task_id: str) -> None:
     except Exception:
         # A logging failure must not affect the container.
         log.exception("stopped following container logs", task=task_id)
+
+
+async def _release_stages(paths: TaskPaths) -> None:
+    for purpose in ("", NETWORK_HELPER):
+        await asyncio.to_thread(MountStage(paths.task, purpose).release)
 
 
 async def _cancel(task: asyncio.Task[None] | None) -> None:

@@ -34,6 +34,7 @@ log = logs.get(__name__)
 DEFAULT_ENDPOINT = "unix:///var/run/docker.sock"
 CALL_TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 5.0
+COPY_TIMEOUT_S = 3600.0
 API_VERSION = (1, 47)
 """The newest API version that the driver requests. A daemon's own version applies if it is older."""
 _FALLBACK_API_VERSION = (1, 41)
@@ -138,9 +139,45 @@ class DockerEngine:
         """List local images, including untagged ones."""
         return await self._list("/images/json", {"all": "1"})
 
-    async def remove_image(self, name: str) -> None:
-        """Remove a tag, and the image if that was its last tag. Raises EngineError 409 if a container uses it."""
-        await self._delete_if_exists(f"/images/{quote(name, safe='/:@')}")
+    async def images_with(self, label: str) -> list[dict[str, Any]]:
+        """List the local images that have a label, given as `NAME=VALUE`."""
+        filters = json.dumps({"label": [label]})
+        return await self._list("/images/json", {"all": "1", "filters": filters})
+
+    async def remove_image(self, name: str, *, prune: bool = True) -> None:
+        """Remove a tag, and the image if that was its last tag. Raises EngineError 409 if a container uses it.
+
+        prune: also remove its untagged parents.
+        """
+        params = None if prune else {"noprune": "1"}
+        await self._delete_if_exists(f"/images/{quote(name, safe='/:@')}", params)
+
+    async def commit(self, container: str, labels: dict[str, str]) -> str:
+        """Save a stopped container as an untagged image, and return its ID."""
+        params = {"container": container, "pause": "0"}
+        response = await self._json(
+            "POST", "/commit", params, {"Labels": labels}, timeout_s=COPY_TIMEOUT_S
+        )
+        return str(response["Id"])
+
+    async def flatten(self, container: str, labels: dict[str, str]) -> str:
+        """Like `commit`, but the image has a single layer and none of the container's settings."""
+        pairs = " ".join(f"{name}={json.dumps(value)}" for name, value in labels.items())
+        params = {"fromSrc": "-", "changes": f"LABEL {pairs}"}
+        image = ""
+        async with (
+            self._request(
+                "GET", f"/containers/{container}/export", timeout_s=COPY_TIMEOUT_S
+            ) as files,
+            self._request(
+                "POST", "/images/create", params, data=files.content, timeout_s=COPY_TIMEOUT_S
+            ) as response,
+        ):
+            async for message in _json_lines(response):
+                if reason := _failure(message):
+                    raise EngineError(reason, recoverable=True)
+                image = message.get("status", image)
+        return image
 
     async def volumes(self) -> list[dict[str, Any]]:
         """List all volumes."""
@@ -180,6 +217,10 @@ class DockerEngine:
     async def start(self, container: str) -> None:
         """Start a container, unless it is already running."""
         await self._json("POST", f"/containers/{container}/start")
+
+    async def rename(self, container: str, name: str) -> None:
+        """Rename a container."""
+        await self._json("POST", f"/containers/{container}/rename", {"name": name})
 
     async def update(self, container: str, limits: dict[str, Any]) -> None:
         """Change a container's resource limits."""
@@ -263,13 +304,14 @@ class DockerEngine:
             return {}
         return status
 
-    async def remove(self, container: str) -> None:
-        """Force-remove a container and its anonymous volumes. A missing container is not an error.
+    async def remove(self, container: str, *, volumes: bool = True) -> None:
+        """Force-remove a container, by default with its anonymous volumes. A missing container is not an error.
 
         If the daemon stops the container but cannot delete its files, the container is only renamed.
         """
         try:
-            await self._json("DELETE", f"/containers/{container}", {"force": "1", "v": "1"})
+            params = {"force": "1", "v": str(int(volumes))}
+            await self._json("DELETE", f"/containers/{container}", params)
         except EngineError as error:
             # 409: removal is already in progress.
             if error.answer_status in (404, 409):
@@ -296,7 +338,7 @@ class DockerEngine:
             return False
         prefix, name = f"dead-{facts['Id'][:12]}-", facts["Name"].lstrip("/")
         if not name.startswith(prefix):
-            await self._json("POST", f"/containers/{facts['Id']}/rename", {"name": prefix + name})
+            await self.rename(facts["Id"], prefix + name)
         return True
 
     async def wait(self, container: str) -> int:
@@ -440,9 +482,9 @@ class DockerEngine:
 
     # -- internals ---------------------------------------------------------------------------------
 
-    async def _delete_if_exists(self, path: str) -> None:
+    async def _delete_if_exists(self, path: str, params: Mapping[str, str] | None = None) -> None:
         try:
-            await self._json("DELETE", path)
+            await self._json("DELETE", path, params)
         except EngineError as error:
             if error.answer_status != 404:
                 raise

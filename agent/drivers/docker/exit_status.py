@@ -52,6 +52,8 @@ class Ending(Protocol):
     signalled: bool
     seen_running: bool
     predates_boot: bool
+    earlier_oom: str
+    """The kernel's record of an OOM kill before the container's latest start, or ""."""
 
 
 def is_stop_signal(signal: str) -> bool:
@@ -81,9 +83,9 @@ async def end_of(engine: DockerEngine, task: Ending) -> ExitResult:
                 # The daemon can miss a kill that is followed by a quick exit. Any exit code can hide that of a child.
                 needs_check = code == _EXIT_KILLED or task.config.has_result
                 if needs_check and not state.get("OOMKilled") and not task.signalled:
-                    state["OOMKilled"] = await asyncio.to_thread(
-                        host.was_oom_killed, task.container
-                    )
+                    # With cgroup v2, systemd can remove the cgroup before containerd reads its events.
+                    record = await asyncio.to_thread(host.oom_record, task.container)
+                    state["OOMKilled"] = record not in ("", task.earlier_oom)
                 result = _exit_result(code, state, limit)
                 return await _correct_result(
                     engine, task, result, state, was_unreachable=was_unreachable
@@ -131,7 +133,7 @@ async def _correct_result(
         return result
     if await _ended_with_daemon(engine, task, result, ended_ns, was_unreachable=was_unreachable):
         return msgspec.structs.replace(result, interrupted=True, error=INTERRUPTED)
-    if not result.error and await _was_stopped(engine, task, ended_ns):
+    if not result.error and await _was_stopped(engine, task, ended_ns, state.get("StartedAt")):
         return msgspec.structs.replace(result, error=INTERRUPTED)
     return result
 
@@ -153,14 +155,17 @@ async def _ended_with_daemon(
     return False
 
 
-async def _was_stopped(engine: DockerEngine, task: Ending, ended_ns: int) -> bool:
-    """Whether the daemon remembers sending the container a stop signal, as for `docker stop`."""
+async def _was_stopped(
+    engine: DockerEngine, task: Ending, ended_ns: int, started_at: str | None = None
+) -> bool:
+    """Whether the daemon remembers sending the container a stop signal since its start, as for `docker stop`."""
     # Docker records a signal after sending it, so a quick exit can come first. A time in the future would block.
     late_ns = min(max(SystemClock.now_ns() - ended_ns, 0), _RECORDED_WITHIN_S * 10**9)
     try:
-        sent = await engine.signals_sent(
-            task.container, ended_ns - INTERRUPTED_WITHIN_S * 10**9, ended_ns + late_ns
-        )
+        since_ns = ended_ns - INTERRUPTED_WITHIN_S * 10**9
+        if started_at:
+            since_ns = max(since_ns, parse_timestamp(started_at))
+        sent = await engine.signals_sent(task.container, since_ns, ended_ns + late_ns)
     except (ValueError, EngineError) as error:
         log.debug(
             "cannot determine what stopped the container", task=task.config.id, reason=str(error)

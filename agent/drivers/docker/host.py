@@ -36,14 +36,6 @@ def cgroup_parent(info: dict[str, Any], parent: str) -> str:
     return f"/{name}" if info.get("CgroupDriver") == "cgroupfs" else ""
 
 
-def was_oom_killed(container: str) -> bool:
-    """Whether the kernel log has an OOM kill in the container's cgroup. Blocking; False without access to the log.
-
-    With cgroup v2, systemd can remove the cgroup before containerd reads its events, and Docker then reports no OOM kill.
-    """
-    return bool(oom_record(container))
-
-
 def oom_record(cgroup: str) -> str:
     """Return the kernel's last record of an OOM kill in a cgroup with this name, or "". Blocking."""
     last = ""

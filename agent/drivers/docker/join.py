@@ -32,6 +32,7 @@ from nomadpy.agent.drivers.docker.container_config.request import (
     name_options,
 )
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
+from nomadpy.agent.drivers.docker.kept_containers import find_container, is_reusable, with_digest
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime.atomic_file import ensure_file
@@ -91,12 +92,22 @@ def program(machine: str) -> bytes:
 async def open_network(
     engine: DockerEngine, task: TaskConfig, config: DockerTaskConfig, image: str
 ) -> str:
-    """Start the helper in `task.network_namespace` and return its ID. Raises DriverError, leaving no helper behind."""
+    """Start the helper in `task.network_namespace` and return its ID. Raises DriverError, leaving no helper behind.
+
+    A kept container refers to its helper by ID, so that helper is restarted too.
+    """
     name = helper_name(task)
-    await close_network(engine, task)
     # Use a mount, because Docker's file copy API briefly mounts the namespace on the host.
     path = await asyncio.to_thread(_write_program, task)
-    container = await engine.create(name, _body(task, config, image, path))
+    body, container = _body(task, config, image, path), ""
+    if task.keeps_files:
+        body = with_digest(body)
+        kept = await find_container(engine, name, task.alloc_id)
+        if kept and not kept["State"].get("Running") and await is_reusable(engine, kept, body):
+            container = kept["Id"]
+    if not container:
+        await close_network(engine, task)
+        container = await engine.create(name, body)
     try:
         await engine.start(container)
         async with asyncio.timeout(ENTER_TIMEOUT_S):

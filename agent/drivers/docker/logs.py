@@ -196,14 +196,17 @@ class LogFollower:
         """The number of batches received so far, used to detect an idle stream."""
 
     @staticmethod
-    def begin(prefix: str, position_path: str) -> None:
-        """Before a new container starts, record that the files' current contents are not its output. Blocking; raises OSError."""
+    def begin(prefix: str, position_path: str, since_ns: int = 0) -> None:
+        """Before a container starts, record that the files' current contents are not its output. Blocking; raises OSError.
+
+        since_ns: for a container that has run before, the daemon's time, up to which its messages are skipped.
+        """
         positions = {}
         for name in STREAMS:
             file_indexes = indexes(f"{prefix}.{name}")
             index = file_indexes[-1] if file_indexes else 0
             size = os.path.getsize(f"{prefix}.{name}.{index}") if file_indexes else 0
-            positions[name] = StreamPosition(index=index, size=size)
+            positions[name] = StreamPosition(timestamp_ns=since_ns, index=index, size=size)
         _save(position_path, positions)
 
     async def run(self) -> None:

@@ -10,10 +10,17 @@ from nomadpy.agent.drivers.base import (
     TaskConfig,
 )
 from nomadpy.agent.drivers.docker import join as docker_join
-from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_of, is_ours
+from nomadpy.agent.drivers.docker.container_config.labels import container_name, is_ours
 from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
+)
+from nomadpy.agent.drivers.docker.kept_containers import (
+    Details,
+    find_container,
+    kill,
+    predecessor_name,
+    remove_saved_files,
 )
 from nomadpy.runtime import logs
 
@@ -71,23 +78,37 @@ async def remove_quietly(engine: DockerEngine, container: str) -> None:
 
 
 async def remove_named(
-    engine: DockerEngine, alloc_id: str, task: str, *, include_task: bool = True
+    engine: DockerEngine,
+    alloc_id: str,
+    task: str,
+    *,
+    include_task: bool = True,
+    include_kept: bool = False,
 ) -> bool:
-    """Remove a task's container and its network helper by name.
+    """Remove a task's container and its network helper by name. include_kept: also what holds its earlier files.
 
     Returns whether the task's container was running.
     """
     was_running = False
     name = f"{task}-{alloc_id}"
-    for container in (name, f"{name}{docker_join.SUFFIX}"):
-        try:
-            facts = await engine.inspect(container)
-        except EngineError as error:
-            if error.answer_status == 404:
-                continue
-            raise
-        if is_of(facts["Config"]["Labels"], alloc_id):
+    names = [name, f"{name}{docker_join.SUFFIX}"]
+    if include_kept:
+        names.append(predecessor_name(alloc_id, task))
+    for container in names:
+        if facts := await find_container(engine, container, alloc_id):
             was_running = was_running or (container == name and bool(facts["State"].get("Running")))
             if container != name or include_task or was_running:
                 await engine.remove(str(facts["Id"]))
+    if include_kept:
+        await remove_saved_files(engine, f"{alloc_id}/{task}")
     return was_running
+
+
+async def stop_named(engine: DockerEngine, alloc_id: str, task: str) -> Details | None:
+    """Kill a task's container and its network helper without removing them. Returns the container, if there is one."""
+    name = f"{task}-{alloc_id}"
+    container = await find_container(engine, name, alloc_id)
+    helper = await find_container(engine, f"{name}{docker_join.SUFFIX}", alloc_id)
+    for details in filter(None, (container, helper)):
+        await kill(engine, details)
+    return container

@@ -25,12 +25,16 @@ def root_of(info: dict[str, Any]) -> str:
     return root
 
 
+def is_anonymous(mount: dict[str, Any]) -> bool:
+    """Return whether a container's mount is a volume that is deleted with it."""
+    return mount.get("Driver") == "local" and bool(_ANONYMOUS.fullmatch(mount["Name"]))
+
+
 async def stored_bytes(engine: DockerEngine, container: str) -> int:
     """Count the writable layer and the anonymous volumes, which are deleted with it. Raises DriverError and OSError."""
     details = await engine.inspect(container, size=True)
     total = max(0, int(details.get("SizeRw") or 0))
     for mount in details.get("Mounts") or ():
-        is_anonymous = mount.get("Driver") == "local" and _ANONYMOUS.fullmatch(mount["Name"])
-        if is_anonymous and os.geteuid() == 0:
+        if is_anonymous(mount) and os.geteuid() == 0:
             total += await used_bytes(mount["Source"])
     return total

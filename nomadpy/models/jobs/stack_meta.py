@@ -8,6 +8,8 @@ JOB_FILE_KEY = "nomadpy_job_file"
 """The job meta key that marks a job as not imported, so its variables belong to the user."""
 RECREATED_KEY = "nomadpy_recreated"
 """The task meta key that holds the job version of the last `up -force-recreate`."""
+FRESH_CONTAINERS_KEY = "nomadpy_fresh_containers"
+"""The job meta key that marks an import from a platform that restarts a task in a new container, such as Kubernetes."""
 MAX_GRACE_PERIOD_S = 24 * 3600
 """The limit on an imported job's `kill_timeout`, unless the operator sets `client.max_kill_timeout`."""
 UNSAVED_DATA_EVENT = "Unsaved Data"
@@ -19,6 +21,11 @@ UPDATE_GROUP_KEY = "nomadpy_update_group"
 def is_converted(meta: dict[str, str] | None) -> bool:
     """Return whether a job's metadata says that it came from another format, such as Compose."""
     return meta is not None and STACK_KEY in meta and JOB_FILE_KEY not in meta
+
+
+def keeps_container_files(meta: dict[str, str] | None) -> bool:
+    """Return whether a job's containers keep the files outside their mounts through restarts, as in Docker Compose."""
+    return is_converted(meta) and FRESH_CONTAINERS_KEY not in (meta or {})
 
 
 SEED_JOB_PREFIX = "seed-volume-"
