@@ -313,4 +313,5 @@ class ReleaseScaleRequest(Wire, frozen=True, kw_only=True):
 
     stack: str = ""
     counts: list[ServiceCount] | None = None
+    share_volumes: bool = False
     origin: ReleaseOrigin | None = None

@@ -16,7 +16,7 @@ class DataMount(NamedTuple):
 
     task: str
     target: str
-    kind: Literal["volume", "host"]
+    kind: Literal["volume", "host", "share"]
     source: str
     read_only: bool
     subpath: str = ""
@@ -29,7 +29,7 @@ class DataMount(NamedTuple):
     @property
     def label(self) -> str:
         """Its name in messages."""
-        return f'the {"volume" if self.kind == "volume" else "host path"} "{self.location}"'
+        return f'the {"host path" if self.kind == "host" else "volume"} "{self.location}"'
 
     def overlaps(self, other: DataMount) -> bool:
         """Whether both reach the same files."""
@@ -43,6 +43,27 @@ def data_mounts(job: Job) -> list[DataMount]:
     return [
         mount for group in groups for task in group.tasks or () for mount in _mounts(group, task)
     ]
+
+
+def task_storage(group: TaskGroup, task: Task) -> Iterator[DataMount]:
+    """Like `data_mounts` for one task, plus its `mount` blocks and Docker volumes. A `share` is the same on every node."""
+    yield from _mounts(group, task)
+    config = (task.config or {}) if task.driver in ("docker", "podman") else {}
+    for bind in _listed(config.get("volumes")) if config.get("volume_driver") else ():
+        source, target, options = [*str(bind).split(":"), "", ""][:3]
+        if not source.startswith("/"):
+            read_only = "ro" in options.split(",")
+            yield DataMount(task.name, posixpath.normpath(target), "volume", source, read_only)
+    for block in (*_listed(config.get("mount")), *_listed(config.get("mounts"))):
+        if not isinstance(block, dict) or not (source := str(block.get("source") or "")):
+            continue
+        target = posixpath.normpath(str(block.get("target")))
+        read_only = bool(block.get("readonly"))
+        if block.get("type", "volume") == "volume":
+            is_share = "driver_config" in str(block.get("volume_options"))
+            yield DataMount(task.name, target, "share" if is_share else "volume", source, read_only)
+        elif source.startswith("/"):
+            yield DataMount(task.name, target, "host", source, read_only)
 
 
 def only_reads_host_paths(group: TaskGroup) -> bool:

@@ -45,7 +45,7 @@ def test_everyday_commands_take_service_names(site, tmp_path):
     app.cli("up", "--detach", "--wait", "--force-recreate")
     assert app.sh("db", "test ! -e /scratch && cat /data/runs").split() == ["from-env"] * 2
     assert "no Compose service with a registry image" in app.cli("outdated")
-    app.cli("scale", "db=2")
+    app.cli("scale", "-yes", "db=2")
     assert re.search(r"db +2 .* 2/2", app.cli("ps", "db"))
     app.cli("down")
     assert not site.api.get("/v1/jobs", prefix="shop")

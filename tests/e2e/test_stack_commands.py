@@ -231,7 +231,8 @@ def test_updates_run_and_scale_follow_a_volumes_key(site, tmp_path):
     app.define(services, volumes={"files": {}})
     app.cli("up")
     assert "x-nomadpy-shared" in app.cli("run", "web", "true", status=1)
-    assert "will write to wiki-files" in app.cli("scale", "web=2")
+    assert "would write to wiki-files" in app.cli("scale", "web=2", status=1)
+    app.cli("scale", "-yes", "web=2")
     app.define(services, volumes={"files": {"x-nomadpy-shared": False}})
     app.cli("up")
     wait(lambda: len(app.allocations("web")) == 1, "one writer")
@@ -241,7 +242,7 @@ def test_updates_run_and_scale_follow_a_volumes_key(site, tmp_path):
     assert "versions overlap" in app.cli("up")
     assert app.allocations("web") == running
     app.cli("run", "web", "sh", "-c", "echo >/files/page")
-    assert "will write" not in app.cli("scale", "web=2")
+    assert "would write" not in app.cli("scale", "web=2")
     assert app.sh("web", "ls /files", index=1) == "page"
     app.cli("down")
 

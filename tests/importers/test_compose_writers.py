@@ -4,17 +4,17 @@ import json
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.agent.runner.volume_turns import waits_for_volume
-from nomadpy.api_client.errors import CliError
 from nomadpy.importers.compose import writers
+from nomadpy.jobspec.validation.writers import sharing_risk, writer_errors
 from nomadpy.models.allocations import handover
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import all_services
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.scheduler.reconcile.updates import needs_replacement
 from nomadpy.stacks.one_off import Service, exclusive_mounts
-from nomadpy.stacks.operations.scaling import second_writer_warning
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
 from tests.support.import_samples import imported
 
@@ -65,7 +65,7 @@ def test_a_service_with_only_shared_volumes_is_treated_as_stateless(project):
     assert "versions overlap" in next(overlap_notes(job(result)))
     service = deployed(result)
     assert not exclusive_mounts(service)
-    assert not second_writer_warning(service.job, service.group)
+    assert not objection_to_scaling(result)
     assert "x-nomadpy-shared" not in "".join(map(str, result.report))
 
 
@@ -100,7 +100,7 @@ def test_in_doubt_a_volume_has_one_writer(project):
     assert not list(overlap_notes(job(result)))
     service = deployed(result)
     assert exclusive_mounts(service)
-    assert "corrupts" in second_writer_warning(service.job, service.group)
+    assert "corrupts" in objection_to_scaling(result)
 
 
 def with_one_off(command, path, **services):
@@ -157,8 +157,14 @@ def test_the_key_overrides_what_the_file_suggests():
     assert not job(result).task_groups[0].update.canary
     service = deployed(result)
     assert exclusive_mounts(service)
-    with pytest.raises(CliError, match="only one instance"):
-        second_writer_warning(service.job, service.group)
+    assert "only one instance" in objection_to_scaling(result)
+
+
+def objection_to_scaling(result):
+    stored = job(result)
+    [group] = stored.task_groups
+    scaled = replace(stored, task_groups=[replace(group, count=2)])
+    return "".join(writer_errors(scaled, stored)) or sharing_risk(stored, group, 2)
 
 
 @pytest.mark.parametrize(

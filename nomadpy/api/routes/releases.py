@@ -57,7 +57,13 @@ def _job_write(entry: dict[str, Any], namespace: str, region: str) -> calls.JobW
 async def _scale(api: Api, request: Request) -> Reply:
     body = as_struct(await raw_body(api, request, ReleaseScaleRequest), ReleaseScaleRequest)
     changes = tuple(
-        calls.JobScale(job_id=row.job_id, group=row.group, count=row.count, message="stack scale")
+        calls.JobScale(
+            job_id=row.job_id,
+            group=row.group,
+            count=row.count,
+            message="stack scale",
+            share_volumes=body.share_volumes,
+        )
         for row in body.counts or ()
     )
     call = ReleaseScale(

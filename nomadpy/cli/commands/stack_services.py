@@ -9,6 +9,7 @@ import queue
 import re
 import threading
 from collections.abc import Iterator
+from functools import partial
 
 import msgspec
 
@@ -20,6 +21,7 @@ from nomadpy.cli.commands.job import restart as job_restart
 from nomadpy.cli.commands.job.logs import _Reading
 from nomadpy.cli.commands.port_forward import forward
 from nomadpy.cli.commands.stack_env import warn_of_pending
+from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import CONFIRMED, DETACH, JSON, Call, command
 from nomadpy.cli.core.flags import UsageError, many, number, text
@@ -164,7 +166,9 @@ def scale(call: Call) -> int:
         raise UsageError("Expected SERVICE=COUNT, such as web=3")
     counts = {name: int(count) for name, count in pairs}
     with deploy_lock(call) as lock:
-        scaled = scale_services(call.client, call.operand(), counts, lock, call.confirm_on_terminal)
+        scaled = scale_services(
+            call.client, call.operand(), counts, lock, partial(confirm_loss, call)
+        )
     if call.options.on("detach"):
         return 0
     return follow_stack(call, scaled, result_command="stack services")

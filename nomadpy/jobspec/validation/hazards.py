@@ -15,13 +15,11 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.registries import parse_image
 
-_DATABASE_DIRECTORIES = (
-    "/data/db",
-    "/var/lib/mysql",
-    "/var/lib/postgresql",
-    "/var/lib/postgresql/data",
+_DATABASE_DIRECTORY = re.compile(
+    r"/data/db|/var/lib/mysql|/var/lib/postgresql(/data(/.*)?|/\d+(/.*)?)?"
+    r"|/bitnami/(mariadb|mongodb|mysql|postgresql|redis)(/data)?"
 )
-"""Where the official images of MongoDB, MySQL, MariaDB and PostgreSQL keep their files."""
+"""Where the common images of MongoDB, MySQL, MariaDB, PostgreSQL and Redis keep their files."""
 _REDIS_IMAGE = re.compile(r"(?:^|/)(?:redis|valkey)(?:$|[:@])")
 _MOVING_TAGS = frozenset(
     "latest main master stable edge nightly dev develop lts alpine slim".split()
@@ -31,9 +29,7 @@ _LISTED_SERVICE = re.compile(r'\b(?:nomadService|service) +"([^"]+)"')
 
 def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
     """Yield the warnings for one of the job's groups."""
-    if group.volumes:
-        yield from shared_database_warnings(job, group)
-    for volume in group.volumes.values() if group.volumes and _has_canaries(job, group) else ():
+    for volume in group.volumes.values() if group.volumes and has_canaries(job, group) else ():
         has_one_writer = volume.access_mode in ("single-node-writer", "multi-node-single-writer")
         if volume.type == "csi" and has_one_writer and not volume.read_only:
             yield (
@@ -54,7 +50,7 @@ def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
 
 def shared_database_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
     """Yield a warning for each database directory that two of the group's instances can write to."""
-    if group.count < 2 and not _has_canaries(job, group):
+    if group.count < 2 and not has_canaries(job, group):
         return
     constraints = (*(job.constraints or ()), *(group.constraints or ()))
     if any(rule.operand == "distinct_hosts" for rule in constraints):
@@ -66,7 +62,7 @@ def shared_database_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
                 continue
             is_own = volume.per_alloc or volume.sticky
             is_exclusive = is_own or volume.access_mode == "single-node-single-writer"
-            if not is_exclusive and _is_database_directory(task, mount.destination or ""):
+            if not is_exclusive and holds_database(task, mount.destination or ""):
                 yield (
                     f"two instances can write to the database files in volume {go_quote(volume.source)} at the same "
                     "time, which corrupts them; run one instance, and update it without canaries or start-first"
@@ -90,28 +86,36 @@ def _moving_tag_warnings(job: Job, group: TaskGroup, task: Task) -> Iterator[str
             return
 
 
-def _has_canaries(job: Job, group: TaskGroup) -> bool:
+def has_canaries(job: Job, group: TaskGroup) -> bool:
+    """Whether an update runs a new instance next to the old ones."""
     return bool(job.type == "service" and group.update and group.update.canary)
-
-
-def has_database_volume(job: Job) -> bool:
-    """Whether a job mounts a volume where a well-known database keeps its files."""
-    return any(
-        _is_database_directory(task, mount.destination or "")
-        for group in job.task_groups or ()
-        for task in group.tasks or ()
-        for mount in task.volume_mounts or ()
-    )
-
-
-def _is_database_directory(task: Task, destination: str) -> bool:
-    return is_database_path(str((task.config or {}).get("image", "")), destination)
 
 
 def is_database_path(image: str, destination: str) -> bool:
     """Whether a well-known database keeps its files at this path of a container."""
     path = posixpath.normpath(destination)
-    return path in _DATABASE_DIRECTORIES or (path == "/data" and bool(_REDIS_IMAGE.search(image)))
+    is_redis = path == "/data" and bool(_REDIS_IMAGE.search(image))
+    return is_redis or bool(_DATABASE_DIRECTORY.fullmatch(path))
+
+
+def holds_database(task: Task, destination: str) -> bool:
+    """Whether a task keeps a well-known database's files in the mount at this path."""
+    pgdata = (task.env or {}).get("PGDATA", "")
+    if "${NOMAD_ALLOC_" in pgdata:
+        return False
+    if pgdata and f"{pgdata}/".startswith(f"{posixpath.normpath(destination)}/"):
+        return True
+    return is_database_path(str((task.config or {}).get("image", "")), destination)
+
+
+def has_database_volume(job: Job) -> bool:
+    """Whether a job mounts a volume where a well-known database keeps its files."""
+    return any(
+        holds_database(task, mount.destination or "")
+        for group in job.task_groups or ()
+        for task in group.tasks or ()
+        for mount in task.volume_mounts or ()
+    )
 
 
 def _restart_loops(task: Task) -> Iterator[str]:

@@ -56,6 +56,8 @@ class JobScale(Call, frozen=True, kw_only=True, omit_defaults=True):
     meta: dict[str, Any] | None = None
     policy_override: bool = False
     enforce_index: int | None = None
+    share_volumes: bool = False
+    """The user has confirmed that several instances of an imported service can write to its volumes."""
 
 
 class JobDispatch(Call, frozen=True, kw_only=True, omit_defaults=True):

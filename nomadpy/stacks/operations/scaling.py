@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 
+from msgspec.structs import replace
+
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, if_interrupted
 from nomadpy.api_client.monitoring.command_lock import local_user
@@ -13,18 +15,16 @@ from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.saved_project import SavedProject
-from nomadpy.jobspec.host_paths import why_not_data
-from nomadpy.jobspec.validation.hazards import shared_database_warnings
+from nomadpy.jobspec.validation.writers import sharing_risk, writer_errors
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.shared_mounts import SINGLE_WRITER_KEY, lists_path
-from nomadpy.models.jobs.stack_meta import is_converted
+from nomadpy.models.jobs.shared_mounts import SINGLE_WRITER_KEY
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import add_instance_volumes
 from nomadpy.stacks.data_changes import check_files_are_saved
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.one_off import Service, exclusive_paths
-from nomadpy.stacks.operations.services import SHARING_HINT, find_service
+from nomadpy.stacks.one_off import Service
+from nomadpy.stacks.operations.services import find_service
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.releases.submission import as_registrations
@@ -39,22 +39,22 @@ def scale_services(
     stack: str,
     counts: Mapping[str, int],
     lock: DeployLock,
-    confirm: Callable[[str], None] = lambda _: None,
+    confirm: Callable[[str, list[str]], None] | None = None,
 ) -> list[tuple[JobText, Row]]:
     """Return each service's job with the servers' response.
 
-    confirm: gets a question before a volume that is not known to be shared gains a second writer, and raises to decline.
+    confirm: gets a question and warnings before a volume that is not known to be shared gains a second writer, and raises
+    to decline. Without it, such a count is rejected.
     """
     state, _ = require_history(client, stack)
     lock.acquire(state.namespace, slug(stack))
     changes = [(find_service(client, stack, name), count) for name, count in counts.items()]
-    for (job, group, _), count in changes:
-        scaled = view(TaskGroup, group | {"Count": count})
-        for warning in shared_database_warnings(view(Job, job), scaled):
-            raise CliError(f"No changes were made: {warning}.")
-        if count > max(1, group["Count"]) and (warning := second_writer_warning(job, group)):
-            client.warn(warning)
-            confirm("Scale it anyway?")
+    risks = [_sharing_risk(service, count) for service, count in changes]
+    for risk in filter(None, risks):
+        if confirm is None:
+            raise CliError(f"No changes were made: {risk}")
+        confirm("Scale it anyway?", [f"Warning: {risk}"])
+    for (job, _, _), _ in changes:
         check_files_are_saved(client, state, view(Job, job))
     in_files = {key: n for row in read_projects(client, state) for key, n in row.counts.items()}
 
@@ -90,7 +90,7 @@ def _change_counts(
         {"JobID": service.job["ID"], "Group": service.group["Name"], "Count": count}
         for service, count in changes
     ]
-    body = {"Stack": state.name, "Counts": counts, "Origin": {"User": user}}
+    body = {"Stack": state.name, "Counts": counts, "Origin": {"User": user}, "ShareVolumes": True}
     response = scale_stack(client, state.namespace, body, partial(announce, client))
     if response is not None and response.release is not None:
         return as_registrations(jobs, response.release, response.warnings)
@@ -106,31 +106,17 @@ def _change_counts(
     return responses
 
 
-def second_writer_warning(job: Row, group: Row) -> str:
-    """Return what running several instances of a group risks, or "". Raises CliError if its file forbids that."""
-    if not is_converted(job["Meta"]):
-        return ""
-    volumes = (group.get("Volumes") or {}).values()
-    per_instance = {volume["Source"] for volume in volumes if volume["PerAlloc"]}
-    sources = set()
-    for task in group["Tasks"]:
-        for path, source in exclusive_paths(Service(job, group, task)).items():
-            if lists_path(task.get("Meta"), SINGLE_WRITER_KEY, path):
-                raise CliError(
-                    one_line(
-                        f'No changes were made: service "{task["Name"]}" can have only one instance, '
-                        f"because its volume at {path} has `x-nomadpy-shared: false`."
-                    )
-                )
-            is_data = not (source.startswith("/") and why_not_data(source, path))
-            if is_data and source not in per_instance:
-                sources.add(source)
-    if not sources:
-        return ""
-    return one_line(
-        f'Warning: every instance of "{group["Name"]}" will write to {", ".join(sorted(sources))}. '
-        f"That is safe for uploads, but corrupts a database's files. {SHARING_HINT}"
-    )
+def _sharing_risk(service: Service, count: int) -> str:
+    """Return what the user must confirm, or "". Raises CliError for a count that the servers would reject."""
+    job = view(Job, service.job)
+    group = view(TaskGroup, service.group)
+    groups = [
+        replace(other, count=count) if other.name == group.name else other
+        for other in job.task_groups or ()
+    ]
+    if errors := writer_errors(replace(job, task_groups=groups), job):
+        raise CliError(f"No changes were made: {errors[0]}.")
+    return sharing_risk(job, group, count)
 
 
 def keep_counts(

@@ -9,6 +9,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.fsm.commands import Applied
 from nomadpy.jobspec.validation.job import count_errors
+from nomadpy.jobspec.validation.writers import sharing_risk, writer_errors
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.calls import JobScale
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -113,7 +114,7 @@ async def _scaled(
 
 
 def with_count(core: Core, job: Job, group: TaskGroup, count: int) -> Job:
-    """Return the job with a group's new count. Raises InvalidRequestError if the total is too high."""
+    """Return the job with a group's new count. Raises InvalidRequestError if the job cannot run that many."""
     remember = core.log_format() >= SCALED_COUNTS
     groups = [
         scaled_to(g, count, remember=remember) if g is group else g for g in job.task_groups or []
@@ -121,6 +122,8 @@ def with_count(core: Core, job: Job, group: TaskGroup, count: int) -> Job:
     changed = msgspec.structs.replace(job, task_groups=groups, submit_time=core.clock.now_ns())
     if too_many := count_errors(changed, core.settings.job_max_count):
         raise InvalidRequestError(too_many[0])
+    if second_writers := writer_errors(changed, job):
+        raise InvalidRequestError(second_writers[0])
     return changed
 
 
@@ -153,6 +156,8 @@ def group_to_scale(
         ):
             raise InvalidRequestError("job scaling blocked due to active deployment")
         _check_bounds(group.scaling, request.count)
+        if not request.share_volumes and (risk := sharing_risk(job, group, request.count)):
+            raise InvalidRequestError(f"{risk} To scale it anyway, use `nomadpy stack scale -yes`.")
     return group
 
 

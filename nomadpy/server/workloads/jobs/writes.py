@@ -49,6 +49,7 @@ from nomadpy.server.workloads.job_admission.preserved_fields import (
     with_preserved_fields,
 )
 from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
+from nomadpy.server.workloads.job_admission.single_writers import SingleWriters, check_writers
 from nomadpy.server.workloads.jobs.count_changes import scale_group
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
@@ -66,6 +67,7 @@ class JobWrites:
         self._core = services.core
         self._enforcement = services.enforcement
         self._similar = SimilarJobs()
+        self._core.extensions.job_policies.append(SingleWriters())
         register = services.router.register
         register(jobs.REGISTER, self.register)
         register(jobs.VALIDATE, self.validate)
@@ -211,7 +213,9 @@ class JobWrites:
         text = ""
         large = is_large(request.job)
         try:
-            notes += (await self._admit(context, request, snapshot, large=large)).notes
+            admitted = await self._admit(context, request, snapshot, large=large)
+            notes += admitted.notes
+            check_writers(snapshot, admitted.job)
         except (InvalidRequestError, ValidationError) as error:
             text = error.message
             problems = [line.strip()[2:] for line in text.splitlines() if line.strip()[:2] == "* "]
