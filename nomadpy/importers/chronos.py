@@ -33,6 +33,9 @@ REASONS = {
     "softError": "jobs that depend on a failed job do not run",
     "executor executorFlags taskInfoData": "the command runs without an executor",
 }
+HARMLESS = {
+    "ownerName description": "it only describes the job",
+}
 START_DELAY_S = 15
 """An empty start means "now", but the job must be registered before its start time."""
 _STATUS = ("successCount", "errorCount", "lastSuccess", "lastError", "errorsSinceLastSuccess")
@@ -58,7 +61,7 @@ def read(inputs: Inputs) -> list[Workload]:
             )
             homes[name].priority = _HIGH_PRIORITY * spec["highPriority"].flag()
         elif spec["disabled"].flag() or not all(parent in homes for parent in parents):
-            spec.skip("the job is disabled or depends on a disabled job")
+            spec.omit("the job is disabled or depends on a disabled job")
         else:
             homes[name] = _join(spec, parents, homes)
     return list({id(workload): workload for workload in homes.values()}.values())

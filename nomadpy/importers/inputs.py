@@ -23,13 +23,14 @@ MAX_FILES = 2000
 
 @dataclass(kw_only=True)
 class Sandbox:
-    """The limits of a preview that is deployed for a fault test.
+    """The limits of a preview.
 
+    first_port: where its published ports start. Only the preview of a fault test has any.
     egress, jobs: the CIDR blocks and other jobs that it may connect to. is_open: whether it may connect to anything.
     The import fills in the project's original `host_names`, and the `ports` that replace its published ones.
     """
 
-    first_port: int
+    first_port: int = 0
     egress: list[str] = field(default_factory=list)
     jobs: list[str] = field(default_factory=list)
     is_open: bool = False
@@ -38,8 +39,15 @@ class Sandbox:
     trusts_commands: bool = False
     outside_names: dict[str, str] = field(default_factory=dict)
     """The host name that each of the `egress` addresses came from, if any."""
+    allowed_names: set[str] = field(default_factory=set)
+    """The host names that the user has allowed, in lowercase."""
     host_names: set[str] = field(default_factory=set)
     ports: dict[int, int] = field(default_factory=dict)
+
+    @property
+    def is_for_faults(self) -> bool:
+        """Whether the preview is deployed for a fault test."""
+        return bool(self.first_port)
 
     def port_for(self, published: int) -> int:
         """Return the preview's replacement for a published port."""
@@ -62,6 +70,8 @@ class Inputs:
     environment: Mapping[str, str] = field(default_factory=dict)
     reported: list[Field] = field(default_factory=list)
     """The documents that the report covers."""
+    accepted: Sequence[str] = ()
+    """The names of the findings that the files accept. The format sets it."""
     compose_semantics: bool = False
     """Whether Compose files behave as in Docker Compose instead of Swarm."""
     cluster: Cluster = field(default_factory=Cluster)

@@ -31,11 +31,13 @@ from nomadpy.importers.report import CLOSED_PORT
 from nomadpy.importers.source import Field
 
 REASONS = {
+    "pods": "pods are not imported; define their containers as tasks in one group",
+}
+HARMLESS = {
     "acceptedResourceRoles role": "jobs have no Mesos role; use a node pool or a namespace",
     "backoffFactor maxLaunchDelaySeconds": "restarts use a constant delay",
     "unreachableStrategy": "add a disconnect block to the group",
     "killSelection": "the instances with the highest indexes stop first",
-    "pods": "pods are not imported; define their containers as tasks in one group",
     "size": "volumes have no size limit",
 }
 _STATUS = "version versionInfo tasks tasksStaged tasksRunning tasksHealthy tasksUnhealthy deployments lastTaskFailure".split()

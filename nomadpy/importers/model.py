@@ -165,6 +165,8 @@ class Restart(NamedTuple):
 
     attempts: int | None = None
     delay_s: float = 5
+    window_s: float = 0
+    """The time in which the attempts are counted, or 0 for the task's lifetime."""
 
 
 @dataclass
@@ -224,18 +226,11 @@ class Container:
             )
         return "\n".join(texts)
 
-    def set_memory(
-        self, reserved_mb: float, limit_mb: float, origin: Field, *, report: bool = True
-    ) -> None:
-        """Set the memory reservation and limit. 0 means unset."""
+    def set_memory(self, reserved_mb: float, limit_mb: float, origin: Field) -> None:
+        """Set the memory reservation and limit. 0 means unset; see memory.py for the default limit."""
         if 0 < limit_mb < reserved_mb:
             raise origin.error("reserves more memory than its limit; raise the limit")
         self.memory_mb, self.memory_limit_mb = reserved_mb or limit_mb, limit_mb or -1
-        if report and not limit_mb:
-            origin.differs(
-                f"no memory limit is set, so the limit is {round(reserved_mb) or 300} "
-                "MiB unless the cluster allows oversubscription"
-            )
 
 
 @dataclass
@@ -257,7 +252,7 @@ class Port:
     def map_from(self, static: int, source_field: Field) -> None:
         """Set the static host port, and report at `source_field` if it replaces another. 0 is ignored."""
         if static and self.static not in (0, static):
-            source_field.differs(
+            source_field.blocks(
                 f"this mapping replaces port {self.static} because a port can be mapped only once"
             )
         self.static = static or self.static
@@ -449,6 +444,9 @@ class Schedule(NamedTuple):
     zone: str = ""
     overlap: bool = True
     enabled: bool = True
+    more_specs: tuple[str, ...] = ()
+    queues: bool = False
+    """Whether a launch that must not overlap waits for the previous one, instead of being skipped."""
 
 
 class Dispatch(NamedTuple):
@@ -476,3 +474,4 @@ class Workload:
     dispatch: Dispatch | None = None
     run_policy: RunPolicy = field(default_factory=RunPolicy)
     needs_preview_disks: bool = False
+    restarts_in_new_containers: bool = False

@@ -1,4 +1,4 @@
-"""The registry of import formats. To add one, write a module with `read` and `REASONS`, and add a row here."""
+"""The registry of import formats. To add one, write a module with `read`, `REASONS` and `HARMLESS`, and add a row here."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import Stack, stack_of
 from nomadpy.importers.model import Workload
-from nomadpy.importers.report import Finding, findings
+from nomadpy.importers.report import Finding, accepting, findings, omit_harmless
 from nomadpy.runtime.errors import InvalidRequestError
 
 
@@ -20,6 +20,8 @@ class Format(NamedTuple):
     read: Callable[[Inputs], list[Workload]]
     reasons: Mapping[str, str]
     runs: str
+    harmless: Mapping[str, str] = {}
+    """The fields that can be left out without stopping a deployment; see `omit_harmless`."""
 
 
 class _Formats(UserDict[str, Format | tuple[str, str]]):
@@ -29,7 +31,7 @@ class _Formats(UserDict[str, Format | tuple[str, str]]):
         if isinstance(row := self.data[name], Format):
             return row
         module = importlib.import_module(f"nomadpy.importers.{row[0]}")
-        return Format(module.read, module.REASONS, row[1])
+        return Format(module.read, module.REASONS, row[1], module.HARMLESS)
 
 
 FORMATS = _Formats(
@@ -53,5 +55,7 @@ def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
         raise InvalidRequestError(f"{', '.join(inputs.paths)}: found no {chosen.runs}")
     for workload in workloads:
         workload.namespace = workload.namespace or inputs.namespace or "default"
+        workload.restarts_in_new_containers = key != "compose"
     stack = stack_of(inputs.stack_name(workloads[0].id), workloads)
-    return stack, findings(inputs.reported, chosen.reasons)
+    omit_harmless(inputs.reported, chosen.harmless)
+    return stack, accepting(findings(inputs.reported, chosen.reasons), inputs.accepted)

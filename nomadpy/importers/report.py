@@ -6,14 +6,17 @@ The report names fields but never shows their values.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from difflib import get_close_matches
+from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.source import BLOCKER, Field
 
 NOT_TAKEN = "not taken"
+ACCEPTED = "accepted"
 CLOSED_PORT = (
     "this restriction cannot be applied, so only the cluster's nodes and tasks can use the published port; "
     "remove it to open the port to everyone"
@@ -23,7 +26,7 @@ _MAX_UNSET_NAMES = 10
 
 
 class Finding(NamedTuple):
-    """One line of the report. `kind` is "blocker", "not taken" (printed as "not imported"), "differs" or "skipped"."""
+    """One line of the report. `kind` is "blocker", "not taken" (printed as "not imported"), "accepted", "differs" or "skipped"."""
 
     place: str
     path: str
@@ -36,8 +39,13 @@ class Finding(NamedTuple):
         return hashlib.sha256(ascii(self[1:]).encode()).hexdigest()[:8]
 
     @property
-    def fails_strict(self) -> bool:
-        """Whether `-strict` rejects an import that has it."""
+    def name(self) -> str:
+        """What the user accepts it by."""
+        return (self.path or self.place).replace(" ", ".")
+
+    @property
+    def stops(self) -> bool:
+        """Whether it stops a deployment, and fails `-strict`."""
         return self.kind in (BLOCKER, NOT_TAKEN)
 
     def __str__(self) -> str:
@@ -59,20 +67,48 @@ def findings(
     return list(dict.fromkeys(collected))
 
 
+def omit_harmless(fields: Iterable[Field], harmless: Mapping[str, str]) -> None:
+    """Report the unread fields that cannot affect data, access or whether the application works as skipped.
+
+    harmless: the reasons, keyed by space-separated patterns for the end of a path without its list indexes.
+    """
+    for field in fields:
+        if field.read or field.value in (None, [], {}):
+            continue
+        if not any(part.read or part.asked for part in field.walk()):
+            path = "." + re.sub(r"\[\d+\]", "", field.path).replace(" ", ".").lower()
+            for patterns, reason in harmless.items():
+                if any(fnmatchcase(path, f"*.{end}") for end in patterns.lower().split()):
+                    field.omit(reason)
+                    break
+        if not field.read:
+            omit_harmless(field.children(), harmless)
+
+
+def accepting(report: Iterable[Finding], names: Collection[str]) -> list[Finding]:
+    """Mark the findings that the user accepts, by their name or by its last key."""
+    return [
+        finding._replace(kind=ACCEPTED)
+        if finding.stops and (finding.name in names or finding.name.rpartition(".")[2] in names)
+        else finding
+        for finding in report
+    ]
+
+
 def by_severity(report: Iterable[Finding]) -> list[Finding]:
     """Put the blockers first, and then the fields that were not imported."""
-    return sorted(report, key=lambda finding: (finding.kind != BLOCKER, not finding.fails_strict))
+    return sorted(report, key=lambda finding: (finding.kind != BLOCKER, not finding.stops))
 
 
 def condensed(report: list[Finding]) -> list[Finding]:
-    """Merge a remark that many fields share into one line. Each field that is not imported keeps its own."""
+    """Merge a remark that many fields share into one line. Each field that stops a deployment keeps its own."""
     groups: dict[object, list[Finding]] = {}
     for finding in report:
         groups.setdefault(finding[2:], []).append(finding)
     lines = []
     for finding in report:
         group = groups[finding[2:]]
-        if finding.kind == NOT_TAKEN or len(group) <= _MAX_REPEATS:
+        if finding.stops or len(group) <= _MAX_REPEATS:
             lines.append(finding)
         elif finding is group[0]:
             lines.append(finding._replace(reason=f"{finding.reason} (also {_listed(group[1:])})"))

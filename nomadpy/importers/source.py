@@ -17,7 +17,7 @@ from nomadpy.runtime.units import SECOND
 T = TypeVar("T")
 
 BLOCKER = "blocker"
-"""The kind of remark for a difference that can stop an application or mix up its data."""
+"""The kind of remark for a difference that can affect an application's data, its access or whether it works."""
 MAX_NUMBER = 2**31 - 1
 _NUMBER = re.compile(r"[-+]?(\d{1,18}(\.\d*)?|\.\d+)([eE][-+]?\d{1,2})?", re.ASCII)
 _UNWRITABLE = re.compile("[\0\ud800-\udfff]")
@@ -176,18 +176,18 @@ class Field:
     # -- the report -------------------------------------------------------------------------------
 
     def skip(self, reason: str) -> None:
-        """If the field is present, report it as not imported."""
+        """If the field is present, report it as not imported, which stops a deployment."""
         self.read = True
         if self:
             self.remarks.append(("not taken", reason))
 
     def differs(self, how: str) -> None:
-        """If the field is present, report that it is imported but behaves differently."""
+        """If the field is present, report that it is imported with a harmless difference."""
         if self:
             self.remarks.append(("differs", how))
 
     def blocks(self, how: str) -> None:
-        """Like `differs`, for a difference that can stop the application or mix up its data."""
+        """Like `differs`, for a difference that is not harmless, and therefore stops a deployment."""
         if self:
             self.remarks.append((BLOCKER, how))
 

@@ -325,6 +325,7 @@ class Client(BaseClient):
         keep_missing: bool = False,
         clear_missing: bool = False,
         ignore_mount_options: bool = False,
+        accept: Strings = (),
         pull: bool = False,
         progress: Listener | None = None,
     ) -> StackPlan:
@@ -348,6 +349,7 @@ class Client(BaseClient):
                 keep_missing=keep_missing,
                 clear_missing=clear_missing,
                 ignore_mount_options=ignore_mount_options,
+                accept=string_list(accept, "accept"),
                 pull=pull,
             )
             return plan_project(client, sources)

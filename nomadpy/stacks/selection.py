@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view, views
-from nomadpy.importers.jobs.stack import JOB_FILE_KEY, Stack
+from nomadpy.importers.jobs.stack import JOB_FILE_KEY, PRE_START_KEY, Stack
 from nomadpy.importers.model import slug
 from nomadpy.models.jobs.job import Dependency, Job
 from nomadpy.stacks.deployed import volume_sources
@@ -35,15 +35,24 @@ def waits_of(job: Job) -> list[Dependency]:
     return [wait for waits in lists for wait in waits or ()]
 
 
+def is_pre_start(job: Job | Row) -> bool:
+    """Return whether a job is a `pre_start` step of a Compose service."""
+    return any(PRE_START_KEY in (group.meta or {}) for group in view(Job, job).task_groups or ())
+
+
 def selected_jobs(stack: Stack, services: list[str], *, with_dependencies: bool) -> set[str]:
-    """Return the IDs of the services' jobs. Raises CliError."""
+    """Return the IDs of the services' jobs, which include their `pre_start` steps. Raises CliError."""
     jobs = {job.id: job.job for job in stack.jobs}
     pending = [job_of_service(list(jobs.values()), name) for name in services]
     selected: set[str] = set()
     while pending:
         if (job_id := pending.pop()) in jobs and job_id not in selected:
             selected.add(job_id)
-            pending += dependencies(jobs[job_id]) if with_dependencies else []
+            pending += [
+                other
+                for other in dependencies(jobs[job_id])
+                if with_dependencies or (other in jobs and is_pre_start(jobs[other]))
+            ]
     return selected
 
 

@@ -165,8 +165,8 @@ def test_error_includes_its_line(fields: str, message: str) -> None:
 def test_reservation_needs_no_limit_and_the_effect_is_reported() -> None:
     result = service("mem_reservation: 128m, cpu_shares: 512, restart: always")
     resources = result.group().tasks[0].resources
-    assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 128, -1)
-    assert "it is 128 MiB unless" in result.report[0].reason
+    assert (resources.cpu, resources.memory_mb, resources.memory_max_mb) == (500, 1024, 0)
+    assert "reserves 1024 MiB and is limited to that" in result.report[0].reason
 
 
 @pytest.mark.parametrize(

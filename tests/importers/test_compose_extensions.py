@@ -26,7 +26,7 @@ def test_an_update_group_causes_no_warning():
 
 
 @pytest.mark.parametrize("key", ["x-nomadpy-dispatch", "x-nomadpy-schedule"])
-def test_a_key_without_a_value_causes_a_warning(key):
+def test_a_key_without_a_value_is_reported(key):
     """Otherwise, the task would become a long-running service unnoticed."""
-    assert reasons(f"{key}:") == [f"{key} has no value, so it is ignored"]
+    assert reasons(f"{key}:") == ["it has no value; give it one, or remove it"]
     assert reasons(f"{key}: !reset null") == []

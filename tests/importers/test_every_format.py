@@ -189,10 +189,12 @@ def test_any_string_survives_import_and_export(text: str) -> None:
 
 
 def test_files_are_written_once_and_secrets_for_their_owner_only(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    unsupported = tmp_path_factory.mktemp("input") / "widget.yaml"
+    unsupported.write_text("{kind: Widget, metadata: {name: w}}")
     words = ["import", "-out", str(tmp_path), "k8s", str(DIRECTORY / "kubernetes/secrets.yaml")]
-    assert main([*words, "-strict"]) == 1
+    assert main([*words, str(unsupported), "-strict"]) == 1
     assert list(tmp_path.iterdir()) == []
     assert main(words) == 0
     secret = [path for path in tmp_path.iterdir() if "s3cret" in path.read_text()]

@@ -10,6 +10,7 @@ import yaml
 
 from nomadpy.cli.main import main
 from nomadpy.importers.export.registry import export
+from nomadpy.models.nodes.node import UNLIMITED_MEMORY
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import SAMPLES, Imported, imported, sample
 
@@ -20,11 +21,11 @@ def command_of(config: dict[str, Any]) -> tuple[list[str] | None, int]:
     return (args, 0) if entrypoint == [""] else (entrypoint, len(args))
 
 
-def summarize(result: Imported) -> list[str]:
+def summarize(result: Imported, *, with_memory: bool = True) -> list[str]:
     """Summarize the commands, counts and resources."""
     jobs = [result.job(at) for at in range(len(result.stack.jobs))]
     return sorted(
-        f"{job.type} {group.count} {task.resources.cpu} {task.resources.memory_mb} {task.user} "
+        f"{job.type} {group.count} {task.resources.cpu} {with_memory and task.resources.memory_mb} {task.user} "
         f"{task.config.get('image')} {max(0, task.config.get('memory_hard_limit', 0))} "
         f"{command_of(task.config)} {[mount.destination for mount in task.volume_mounts or ()]}"
         for job in jobs
@@ -41,7 +42,14 @@ def summarize(result: Imported) -> list[str]:
 def test_sample_round_trips(name: str, target: str) -> None:
     before = sample(name)
     text, _ = export(target, [job.job for job in before.stack.jobs])
-    assert summarize(imported(target, text)) == summarize(before)
+    # Compose has no way to say that a container's memory is unlimited.
+    is_unlimited = target == "compose" and any(
+        UNLIMITED_MEMORY in job.text for job in before.stack.jobs
+    )
+    after = imported(target, text)
+    assert summarize(after, with_memory=not is_unlimited) == summarize(
+        before, with_memory=not is_unlimited
+    )
 
 
 @pytest.mark.parametrize("target", ["compose", "kubernetes"])

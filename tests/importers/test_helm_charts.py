@@ -3,6 +3,7 @@
 import pytest
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.importers.jobs.stack import TEMPLATE_HASH_KEY
 from nomadpy.importers.target import Destination
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.runtime.errors import InvalidRequestError
@@ -104,7 +105,7 @@ def test_memory_is_limited_only_where_it_cannot_be_borrowed():
     assert k8s(pod("a")).group().tasks[0].config["memory_hard_limit"] == -1
     limited = k8s(pod("a"), **into(may_borrow=False))
     assert "memory_hard_limit" not in limited.group().tasks[0].config
-    assert limited.blockers == ["Pod/a spec.containers[0]"]
+    assert (limited.group().tasks[0].resources.memory_mb, limited.blockers) == (1024, [])
 
 
 @pytest.mark.parametrize(("second", "findings"), [("i", 0), ("j", 1)])
@@ -133,7 +134,7 @@ def test_a_pod_with_a_token_and_permissions_is_told_that_it_will_not_work(
         pod("web", {"serviceAccountName": "a", **spec}),
     )
     assert ("needs the Kubernetes API" in reasons(result)) == needs_api
-    assert any(row.fails_strict for row in result.report) == needs_api
+    assert any(row.stops for row in result.report) == needs_api
 
 
 def test_strict_fails_for_a_blocker_and_the_report_lists_it_first():
@@ -190,13 +191,14 @@ def test_hooks_run_on_their_occasion_and_in_order(started, expected):
     ("kind", "settings", "name"),
     [
         ("StatefulSet", {"hostNetwork": True}, "db-${NOMAD_ALLOC_INDEX}"),
-        ("Deployment", {"hostname": "shared"}, "db-${NOMAD_SHORT_ALLOC_ID}"),
+        ("Deployment", {"hostname": "shared"}, "db-HASH-${NOMAD_SHORT_ALLOC_ID}"),
     ],
 )
 def test_each_pod_has_its_own_name_whatever_its_host_name_is(kind, settings, name):
     env = [{"name": "NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]
     template = {"spec": pod("db", settings, env=env)["spec"]}
-    assert k8s(obj(kind, "db", spec={"template": template})).group().tasks[0].env["NAME"] == name
+    group = k8s(obj(kind, "db", spec={"template": template})).group()
+    assert group.tasks[0].env["NAME"] == name.replace("HASH", group.meta[TEMPLATE_HASH_KEY])
 
 
 def test_workloads_of_different_kinds_can_share_a_name():

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from nomadpy.cli.files.volume_spec import read_spec
+from nomadpy.importers.jobs.stack import TEMPLATE_HASH_KEY
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import imported
 
@@ -212,3 +213,59 @@ def test_an_ingress_class_is_reported(annotations, spec):
     ingress = obj("Ingress", "i", {"annotations": annotations}, spec={"rules": rules, **spec})
     result = k8s(ingress, service("web"), pod("web"))
     assert ("no ingress classes" in reasons(result), result.missing) == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "name", "hostname"),
+    [
+        ("Deployment", {}, "a.b-HASH-RANDOM", "a.b-HASH-RANDOM"),
+        ("DaemonSet", {}, "a.b-RANDOM", "a.b-RANDOM"),
+        ("StatefulSet", {}, "a.b-INDEX", "a.b-INDEX"),
+        ("Job", {}, "a.b-RANDOM", "a.b-RANDOM"),
+        ("Job", {"completionMode": "Indexed"}, "a.b-INDEX-RANDOM", "a.b-INDEX"),
+    ],
+)
+def test_a_pod_has_the_name_and_hostname_that_its_controller_gives_it(kind, spec, name, hostname):
+    env = [{"name": "NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]
+    group = k8s(
+        obj(kind, "a.b", spec={"template": {"spec": pod("a", env=env)["spec"]}, **spec})
+    ).group()
+
+    def filled(text):
+        text = text.replace("HASH", group.meta[TEMPLATE_HASH_KEY])
+        return text.replace("INDEX", "${NOMAD_ALLOC_INDEX}").replace(
+            "RANDOM", "${NOMAD_SHORT_ALLOC_ID}"
+        )
+
+    assert (group.tasks[0].env["NAME"], group.networks[0].hostname) == (
+        filled(name),
+        filled(hostname),
+    )
+
+
+def test_only_a_change_to_the_template_changes_a_deployments_job():
+    def job(label, annotation):
+        template = {"metadata": {"annotations": {"a": annotation}}, "spec": pod("a")["spec"]}
+        manifest = obj("Deployment", "a", {"labels": {"chart": label}}, spec={"template": template})
+        return k8s(manifest).job()
+
+    assert job("1", "x") == job("2", "x") != job("1", "y")
+
+
+def test_containers_share_what_their_pod_requests_and_keep_to_its_limit():
+    own = {"name": "own", "image": "i", "resources": {"limits": {"memory": "100Mi"}}}
+    others = [{"name": name, "image": "i"} for name in ("a", "b")]
+    resources = {"requests": {"memory": "300Mi"}, "limits": {"memory": "512Mi"}}
+    tasks = k8s(pod("p", {"containers": [own, *others], "resources": resources})).group().tasks
+    sizes = [(task.resources.memory_mb, task.config.get("memory_hard_limit")) for task in tasks]
+    assert sizes == [(100, None), (100, 512), (100, 512)]
+
+
+@pytest.mark.parametrize(
+    ("pod_policy", "policy", "retries"), [("Always", "Never", False), ("Never", "OnFailure", True)]
+)
+def test_an_init_containers_restart_policy_overrides_its_pods(pod_policy, policy, retries):
+    init = {"name": "init", "image": "i", "restartPolicy": policy}
+    result = k8s(pod("p", {"initContainers": [init], "restartPolicy": pod_policy}))
+    first, main = (bool(task.restart_policy.attempts) for task in result.group().tasks)
+    assert (first, main, result.report) == (retries, not retries, [])

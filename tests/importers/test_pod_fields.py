@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from nomadpy.importers.jobs.stack import TEMPLATE_HASH_KEY
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.importers.test_kubernetes import k8s, obj, pod, service
 
@@ -70,9 +71,14 @@ def matters(spec, parent, key, result):
     finally:
         parent[key] = value
     return [row[1:] for row in other.report] != [row[1:] for row in result.report] or (
-        ([job.job for job in other.stack.jobs], other.stack.csi_volumes)
-        != ([job.job for job in result.stack.jobs], result.stack.csi_volumes)
+        output_of(other) != output_of(result)
     )
+
+
+def output_of(result):
+    """The template's hash changes with every field, so it is no evidence of an effect."""
+    digest = result.group().meta[TEMPLATE_HASH_KEY]
+    return [job.text.replace(digest, "") for job in result.stack.jobs], result.stack.csi_volumes
 
 
 @pytest.mark.slow
@@ -81,13 +87,13 @@ def test_each_field_changes_the_job_or_is_reported(outcome, case):
     spec = spec_of(case)
     result = convert(spec)
     report = pod_findings(result)
-    assert {row.fails_strict for row in report} <= {
+    assert {row.stops for row in report} <= {
         "converted": set(),
         "differs": {False},
         "strict": {False, True},
     }[outcome]
-    assert any(row.fails_strict for row in report) == (outcome == "strict")
-    required = [row.path for row in report if row.fails_strict or outcome != "strict"]
+    assert any(row.stops for row in report) == (outcome == "strict")
+    required = [row.path for row in report if row.stops or outcome != "strict"]
     for parent, key, _, path in fields_in(spec):
         is_reported = any(is_within(path, row) or is_within(row, path) for row in required)
         is_empty_dir = parent[key] == {} and key == "emptyDir"

@@ -94,7 +94,7 @@ def test_compose_leaves_an_applications_template_alone():
 def test_replicas_never_share_a_volume_that_swarm_separates(definition, volumes, is_exact):
     result = convert({"volumes": ["data:/data"]}, volumes={"data": definition})
     assert volumes_of(result) == volumes
-    assert any(row.fails_strict for row in result.report) != is_exact
+    assert any(row.stops for row in result.report) != is_exact
 
 
 def test_a_global_service_has_its_slots_volume_on_every_node():
@@ -106,7 +106,7 @@ def test_a_global_service_has_its_slots_volume_on_every_node():
 def test_one_slots_volume_cannot_be_mounted_by_name():
     volumes = SLOT_VOLUME | {"first": {"name": "data-1"}}
     result = convert({"volumes": ["data:/data", "first:/first"]}, volumes=volumes)
-    assert [row.path for row in result.report if row.fails_strict] == ["volumes.first.name"]
+    assert [row.path for row in result.report if row.stops] == ["volumes.first.name"]
 
 
 def test_each_slot_gets_its_own_host_path():
@@ -164,7 +164,7 @@ def test_outside_the_cluster_network_names_are_in_etc_hosts():
 )
 def test_a_hostname_that_cannot_resolve_fails_strict(service):
     report = convert(service, routed=False).report
-    assert [row.path for row in report if row.fails_strict] == ["services.db.hostname"]
+    assert [row.path for row in report if row.stops] == ["services.db.hostname"]
 
 
 def test_a_deployed_stack_is_not_replaced_for_names_that_it_does_not_use():

@@ -13,7 +13,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import each_line, parse_duration, say, warn
 from nomadpy.cli.files.variable_flags import variables
@@ -24,7 +24,6 @@ from nomadpy.cli.progress.stacks import (
     show_stack_protection,
     showing_health,
 )
-from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import ALIASES, FORMATS, convert
@@ -39,11 +38,12 @@ from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.directory import current_stack
 from nomadpy.stacks.building.kubernetes import (
     changed_credentials,
+    keep_unchanged_pods,
     read_destination,
     with_versioned_secrets,
 )
 from nomadpy.stacks.building.networking import use_host_ports, uses_network
-from nomadpy.stacks.building.sources import Sources, report_findings
+from nomadpy.stacks.building.sources import Sources, report_findings, require_accepted
 from nomadpy.stacks.cluster import describe, has_network
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock
@@ -56,7 +56,7 @@ from nomadpy.stacks.selection import dependencies
 
 STRICT = Flag(
     "strict",
-    "Exit with code 1 and make no changes if the report has a blocker or a field that cannot be converted.",
+    "Exit with code 1 and make no changes if the report has a blocker or a field that cannot be converted. A deployment always does.",
 )
 CLUSTER_NETWORK = Flag(
     "cluster-network",
@@ -94,9 +94,13 @@ APPLYING = (
     Flag(
         "clear-missing", "Deploy without the Compose variables and files that this checkout lacks."
     ),
-    Flag(
-        "ignore-mount-options", "Create new mounts even if some of their options are unsupported."
+    many(
+        "accept",
+        "Deploy although this field is a blocker or cannot be converted. The name is the field's path in the "
+        "report, or its last key. Can be repeated. A Compose file can list such names in x-nomadpy-accept.",
+        "name",
     ),
+    Flag("ignore-mount-options", "Like -accept, for every unsupported option of a mount."),
     ALLOW_DATA_LOSS,
     STRICT,
     *LOCKING,
@@ -169,7 +173,8 @@ def converted(
     lock: DeployLock | None = None,
 ) -> Stack:
     """Convert the files and print the report. live: keep the deployed stack's mounts. Raises CliError."""
-    inputs = import_inputs(call, paths, name)
+    sources = sources_of(call, paths, name)
+    inputs = sources.inputs()
     semantics = call.options.text("semantics")
     if semantics and (semantics not in ("compose", "swarm") or format_.lower() != "compose"):
         raise UsageError(
@@ -187,6 +192,9 @@ def converted(
                 "so the jobs get no network_policy blocks unless their stack uses -cluster-network."
             )
         inputs.cluster = Cluster(bool(network))
+    elif live:
+        cluster = describe(call.client, inputs.namespace or "default", lambda _: None)
+        inputs.cluster = Cluster(borrow_mb=cluster.borrow_mb)
     is_compose = _canonical(format_) == "compose"
     if call.options.on("map-host-dirs") and not is_compose:
         raise UsageError("-map-host-dirs applies only to the compose format")
@@ -194,9 +202,9 @@ def converted(
         raise UsageError("-cluster-network applies only to the compose and kubernetes formats")
     inputs.joins_network = functools.cache(functools.partial(joins_network, call, live=live))
     if live and is_compose:
-        conversion = ComposeConversion(call.client, sources_of(call, paths, name), inputs, lock)
+        conversion = ComposeConversion(call.client, sources, inputs, lock)
         draft, report = conversion.draft()
-        show_report(call, report)
+        show_report(call, require_accepted(report, sources, is_compose=True))
         conversion.check(draft)
         private = conversion.own_logins() if call.options.on("with-registry-auth") else None
         return conversion.finish(draft, private=private)
@@ -205,9 +213,12 @@ def converted(
     except NomadError as error:
         raise CliError(f"Error importing: {error.message}") from error
     if live and is_kubernetes:
-        show_report(call, [*changed_credentials(call.client, stack), *report])
-        return with_versioned_secrets(call.client, stack)
-    show_report(call, report)
+        credentials = list(changed_credentials(call.client, stack))
+        stack, losses = keep_unchanged_pods(call.client, with_versioned_secrets(call.client, stack))
+        report = [*credentials, *losses, *report]
+    if live:
+        report = require_accepted(report, sources, is_compose=False)
+    show_report(call, sources.accepting(report))
     return stack
 
 
@@ -223,11 +234,6 @@ def deploy_lock(call: Call) -> DeployLock:
     return DeployLock(
         call.client, timeout_s=timeout_ns / 1e9, waits=not call.options.on("ignore-lock")
     )
-
-
-def import_inputs(call: Call, paths: list[str], name: str) -> Inputs:
-    """Return the inputs for importing local files. Raises UsageError."""
-    return sources_of(call, paths, name).inputs()
 
 
 def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] = ()) -> Sources:
@@ -247,6 +253,7 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         copy_from=options.text("copy-from"),
         map_host_dirs=options.on("map-host-dirs"),
         strict=options.on("strict"),
+        accept=options.many("accept"),
         prune=options.on("prune"),
         attach_builds=True,
         build_host=options.text("build-host"),

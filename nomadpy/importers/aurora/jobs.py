@@ -30,15 +30,17 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "cluster": "jobs run on this cluster's nodes",
     "lifecycle": "tasks are stopped with a signal, not an HTTP request",
-    "logger": "logs are stored on the node; read them with `nomadpy alloc logs`",
-    "max_per_shard_failures max_total_failures": "an update fails when no instance becomes healthy in time",
     "expected_response expected_response_code": "a check passes with any status below 400",
     "coordinator_url": "drains do not consult a coordinator; use a count or a percentage",
+    "health_check_config": "the job has no port named health and no shell command to check",
+}
+HARMLESS = {
+    "cluster": "jobs run on this cluster's nodes",
+    "logger": "logs are stored on the node; read them with `nomadpy alloc logs`",
+    "max_per_shard_failures max_total_failures": "an update fails when no instance becomes healthy in time",
     "batch_sizes autopause_after_batch": "all batches of an update have the same size, and it does not pause",
     "partition_policy": "add a disconnect block to the group",
-    "health_check_config": "the job has no port named health and no shell command to check",
 }
 TIERS = {"preferred": 70, "preemptible": 40, "revocable": 20}
 """Priorities for Aurora's tiers. A job can preempt jobs whose priority is at least 10 lower."""
@@ -109,8 +111,9 @@ def _configure_batch(spec: Field, workload: Workload) -> None:
         workload.schedule = Schedule(schedule, overlap=False)
         policy = spec["cron_collision_policy"]
         if policy.choice({"KILL_EXISTING": True, "CANCEL_NEW": False, "RUN_OVERLAP": False}, True):
-            (policy or spec["cron_schedule"]).differs(
-                "a launch that is still running is not killed; the new launch is skipped"
+            (policy or spec["cron_schedule"]).blocks(
+                "a launch that is still running is not killed, and the new launch is skipped; "
+                "set cron_collision_policy to CANCEL_NEW"
             )
 
 

@@ -34,6 +34,7 @@ ATTRIBUTES = {
     "node.platform.arch": "attr.cpu.arch",
 }
 _UNLIMITED_PARALLELISM = 1000
+_SERVING_KEYS = ("ports", "expose", "healthcheck")
 
 
 def add_deployment(
@@ -60,7 +61,7 @@ def add_deployment(
     if name := service["x-nomadpy-update-group"].text():
         group.meta[UPDATE_GROUP_KEY] = slug(name)
     deploy.accept(endpoint_mode="vip")
-    _resources(service, group.containers[0], swarm=swarm)
+    _resources(service, group.containers[0])
     _placement(deploy["placement"], group)
 
 
@@ -68,6 +69,9 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     """Return whether the service runs once, and its restart policy."""
     policy = service["deploy"]["restart_policy"]
     source_field = policy["condition"] or service["restart"]
+    # The policy overrides `restart`, and its limits mean nothing without restarts.
+    service.ignore("restart")
+    policy.ignore("delay", "max_attempts", "window")
     match = re.fullmatch(
         r"(no|none|false)|(on[-_]failure)(?::(\d{1,6}))?|any|always|unless-stopped|",
         source_field.text().lower(),
@@ -77,11 +81,15 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     if match[1] or (is_job and not source_field and "job" not in service["deploy"]["mode"].text()):
         return True, Restart(0)
     if match[2] and not is_job:
-        source_field.differs(
-            "the task also restarts after exit code 0; to run it to completion, set deploy.mode to replicated-job"
+        # Swarm ignores `restart`, and a server does not exit by itself.
+        may_finish = policy["condition"] and not any(service[key] for key in _SERVING_KEYS)
+        report = source_field.blocks if may_finish else source_field.differs
+        report(
+            "the task also restarts after exit code 0; to run it to completion, set deploy.mode to "
+            "replicated-job, and to keep it running, set the condition to any"
         )
     attempts = policy["max_attempts"].integer(int(match[3] or 0))
-    return is_job, Restart(attempts or None, policy["delay"].seconds(5))
+    return is_job, Restart(attempts or None, policy["delay"].seconds(5), policy["window"].seconds())
 
 
 def has_restart_setting(service: Field) -> bool:
@@ -102,7 +110,7 @@ def update_of(config: Field) -> Update:
     early = config["order"].choice({"stop-first": False, "start-first": True}, False)
     action = config["failure_action"]
     if action.text() == "continue":
-        action.skip("a failed update either stops or rolls back")
+        action.differs("a failed update either stops or rolls back")
     reverts = action.choice({"pause": False, "continue": False, "rollback": True}, False)
     return Update(
         parallel,
@@ -114,7 +122,7 @@ def update_of(config: Field) -> Update:
     )
 
 
-def _resources(service: Field, container: Container, *, swarm: bool) -> None:
+def _resources(service: Field, container: Container) -> None:
     limits, reserved = (service["deploy"]["resources"][key] for key in ("limits", "reservations"))
     cpu_limit = limits["cpus"] or service["cpus"]
     container.cores = (
@@ -125,7 +133,6 @@ def _resources(service: Field, container: Container, *, swarm: bool) -> None:
         size_bytes(reserved["memory"] or service["mem_reservation"]) / MIB,
         size_bytes(limits["memory"] or service["mem_limit"]) / MIB,
         service,
-        report=swarm,
     )
     container.resize = service["x-nomadpy-resize"].choice({IN_PLACE: IN_PLACE, REPLACE: ""}, "")
     pids = limits["pids"] or service["pids_limit"]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import difflib
 
+from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 
 _PREFIX = "x-nomadpy-"
 _KEYS = {
-    "the top level": ("copy-images",),
+    "the top level": ("accept", "copy-images"),
     "a service": (
         "after-backup",
         "before-backup",
@@ -39,7 +40,7 @@ def _report_keys_of(field: Field, place: str) -> None:
             continue
         name = key.removeprefix(_PREFIX)
         if not entry:
-            field.differs(f"{key} has no value, so it is ignored")
+            entry.remarks.append((NOT_TAKEN, "it has no value; give it one, or remove it"))
         elif _PLACES.get(name) != place:
             (nearest,) = difflib.get_close_matches(name, _PLACES, n=1, cutoff=0)
             entry.skip(

@@ -27,6 +27,9 @@ def add_gpus(service: Field, container: Container) -> None:
             container.env.setdefault("NVIDIA_DRIVER_CAPABILITIES", ",".join(libraries))
         if "gpu" not in capabilities and device not in requests:
             device.skip("GPUs are the only supported devices")
+        elif ids := device["device_ids"].texts():
+            device["device_ids"].differs("the task gets as many GPUs, which the scheduler chooses")
+            container.gpus += len(ids)
         elif device["count"].text("all") in ("all", "-1"):
             device.differs("the task gets one GPU")
             container.gpus += 1

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.model import Container
+from nomadpy.importers.model import Container, slug
 from nomadpy.importers.source import Field
 from nomadpy.importers.target import ImageSource
 from nomadpy.models.image_pins import PIN_KEY
@@ -24,9 +24,16 @@ _VALUES = {"target": "--target", "network": "--network", "shm_size": "--shm-size
 _SWITCHES = {"no_cache": "--no-cache", "pull": "--pull"}
 
 
-def image_of(project: Project, name: str, service: Field) -> str:
-    """Return what the task's `image` is set to."""
+def image_of(project: Project, name: str) -> str:
+    """Return what a service's task has as its `image`."""
+    name = project.image_owner(name)
+    service = project.services[name]
     provide, build = project.inputs.provide_image, service["build"]
+    if service["provider"]:
+        raise service["provider"].error(
+            "needs a plugin of Docker Compose; create the resource yourself, remove this service, "
+            "and give the others its address"
+        )
     if provide is None:
         if build and not service["image"]:
             raise service.error(
@@ -48,15 +55,21 @@ def image_of(project: Project, name: str, service: Field) -> str:
     return provide(source._replace(bases=tuple(bases)))
 
 
-def add_pin(project: Project, service: Field, container: Container) -> None:
+def add_pin(project: Project, name: str, container: Container) -> None:
     """Pin a container's image if the deployment has resolved it, and note when its tag is due for another lookup."""
+    service = project.services[name]
     storage, policy = project.storage, str(service["pull_policy"].value)
-    if re.fullmatch(r"every_([0-9]{1,9}[wdhms]){1,5}", interval := _INTERVALS.get(policy, policy)):
+    interval = _INTERVALS.get(policy, policy)
+    if policy == "refresh":
+        interval = f"every_{service['pull_refresh_after'].text('0s')}"
+    if re.fullmatch(r"every_([0-9]{1,9}[wdhms]){1,5}", interval):
         service.accept(pull_policy=policy)
         parts = re.findall(r"([0-9]+)(.)", interval)
         storage.pin_max_ages_s[container.name] = sum(int(n) * _UNITS_S[unit] for n, unit in parts)
     has_copy = project.root[_COPY_IMAGES].flag(True) and not is_preview(project.inputs.name)
-    if (pin := storage.pins.get(container.name)) and pin.tag == container.image:
+    # A migration must be that of the code which the service runs, even if the tag has moved.
+    pin = storage.pins.get(slug(project.image_owner(name))) or storage.pins.get(container.name)
+    if pin and pin.tag == container.image:
         container.meta[PIN_KEY] = msgspec.structs.replace(pin, no_copy=not has_copy).encode()
         container.image = pin.upload or container.image
 
@@ -125,6 +138,13 @@ def _arguments(project: Project, build: Field, base_tag: Callable[[str, Field], 
         return ["--", context]
     words = [f"{flag}={build[key].text()}" for key, flag in _VALUES.items() if build[key]]
     words += [flag for key, flag in _SWITCHES.items() if build[key].flag()]
+    words += [f"--no-cache-filter={stage}" for stage in build["no_cache_filter"].texts()]
+    words += [f"--add-host={host}" for host in build["extra_hosts"].texts()]
+    build.ignore("ssh")
+    for name, entry in build["ssh"].entries().items():
+        words.append(
+            f"--ssh={name}={project.path(entry.text(), entry)}" if entry else f"--ssh={name}"
+        )
     for key, flag in _PAIRS.items():
         for name, entry in build[key].entries().items():
             value = entry.text(project.variables.get(name, ""))

@@ -22,8 +22,11 @@ def normalize(service: Field) -> None:
     for mapping in (*(service[key] for key in _MAPS), service["deploy"]["labels"]):
         _make_map(mapping)
     if not service["build"].is_text:
-        for key in ("args", "labels", "additional_contexts"):
+        for key in ("args", "labels", "additional_contexts", "ssh"):
             _make_map(service["build"][key])
+        _make_host_list(service["build"]["extra_hosts"])
+    for step in service["pre_start"]:
+        normalize(step)
     for hook in (hook for kind in HOOKS for hook in service[kind]):
         _make_map(hook["environment"])
     _make_host_list(service["extra_hosts"])
@@ -75,11 +78,13 @@ def merge(base: Field, later: Field, keys: tuple[str, ...] = ()) -> Field:
 
 def drop_reset(document: Field) -> None:
     """Remove the fields that are tagged `!reset`, once all files are merged."""
-    for field in document.walk():
-        if isinstance(field.value, dict):
-            field.value = {
-                key: child for key, child in field.value.items() if child.tag != "!reset"
-            }
+    if isinstance(document.value, dict):
+        entries = document.value.items()
+        document.value = {key: child for key, child in entries if child.tag != "!reset"}
+    # A step's tags apply to what it inherits from its service.
+    if not (document.is_list and document.path.endswith(".pre_start")):
+        for child in document.children():
+            drop_reset(child)
 
 
 def _changes_driver(base: Field, later: Field) -> bool:

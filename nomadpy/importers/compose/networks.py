@@ -62,6 +62,16 @@ def join_network(project: Project, workloads: dict[str, Workload]) -> None:
 
 def stay_outside_network(project: Project, workloads: dict[str, Workload]) -> None:
     """Keep private the host ports through which services reach each other without the cluster network."""
+    joined = [
+        set(workload.origin["networks"].entries() or ["default"])
+        for workload in workloads.values()
+        if workload.groups[0].network == "bridge"
+    ]
+    if any(first.isdisjoint(second) for first in joined for second in joined):
+        project.root["networks"].blocks(
+            "without the cluster network, services that share no network can still reach each other; "
+            "run `nomadpy network enable`, and for an existing Swarm stack add -cluster-network"
+        )
     for workload in workloads.values():
         group, service = workload.groups[0], workload.origin
         networks = project.root["networks"]
@@ -69,9 +79,10 @@ def stay_outside_network(project: Project, workloads: dict[str, Workload]) -> No
         if project.inputs.compose_semantics and all(
             networks[name]["internal"].flag() for name in names
         ):
-            service.differs(
-                "without the cluster network, an internal network does not block egress"
-            )
+            for name in names:
+                networks[name]["internal"].blocks(
+                    "without the cluster network, it does not block egress; run `nomadpy network enable`"
+                )
             _unpublish(workload)
         group.close_unpublished_ports()
 
@@ -81,7 +92,7 @@ def _adapt_to_sentinel(workload: Workload, *, is_dnsrr: bool, is_swarm: bool) ->
     deploy = workload.origin["deploy"]
     group = workload.groups[0]
     if not is_dnsrr and (is_swarm or deploy["endpoint_mode"]):
-        workload.origin.differs(
+        workload.origin.blocks(
             "Sentinel can count its virtual and real addresses as two servers, and make it a replica of itself; "
             "set deploy.endpoint_mode to dnsrr"
         )
@@ -132,7 +143,7 @@ def _use_virtual_addresses(
                 service, "", original=service, fallback=fallback, tags=[*tags]
             )
         else:
-            workload.origin.differs(f'the name "{name}" does not resolve; use "{service}"')
+            workload.origin.blocks(f'the name "{name}" does not resolve; use "{service}"')
     public = [endpoint for endpoint in group.endpoints if endpoint.published or endpoint.routes]
     for public_endpoint in public:
         suffix = (
@@ -178,7 +189,7 @@ def _add_policies(project: Project, namespace: str, workloads: dict[str, Workloa
                 )
         elif len(peers) > MAX_ENTRIES:
             peers = ["*"]
-            workload.origin.differs(
+            workload.origin.blocks(
                 f"it has more than {MAX_ENTRIES} peers, so every job in the namespace can connect"
             )
         internal = [network["internal"].flag() for network in service_networks.values()]
@@ -208,9 +219,6 @@ def _networks(project: Project, service: Field) -> dict[str, Field]:
         if name != "default" and project.inputs.compose_semantics:
             project.declared("networks", name, service["networks"])
         networks[name] = project.root["networks"][name]
-        networks[name].ignore("name", "attachable", "labels")
-        for driver in ("bridge", "overlay"):
-            networks[name].accept(driver=driver)
     return networks
 
 

@@ -150,7 +150,7 @@ def _open_mapped_ports_over_ipv6(mappings: Mapping[_Mapping, Field], group: Grou
         group.meta[IPV6_PORTS_KEY] = " ".join(sorted(labels))
     for mapping in over_ipv6:
         if mapping.inside not in over_ipv4:
-            mappings[mapping].differs("a port with `mode: host` is also open over IPv4")
+            mappings[mapping].blocks("a port with `mode: host` is also open over IPv4")
 
 
 def _names(project: Project, name: str, service: Field, group: Group) -> list[str]:
@@ -169,10 +169,6 @@ def _names(project: Project, name: str, service: Field, group: Group) -> list[st
             names.append(group.hostname)
     for network in service["networks"].entries().values():
         names += network["aliases"].texts()
-    if not routed and set(service["networks"].entries()) - {"default"}:
-        service["networks"].differs(
-            "networks do not isolate services; all services can reach each other"
-        )
     return list(dict.fromkeys(filter(None, names)))
 
 

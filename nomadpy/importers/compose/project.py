@@ -9,6 +9,7 @@ import hashlib
 import os.path
 from collections.abc import Sequence
 
+from nomadpy.importers.compose.derived import add_steps, adopt_jobs, check_same_kind
 from nomadpy.importers.compose.merging import TAGS, content_of, drop_reset, merge, normalize
 from nomadpy.importers.compose.variables import has_variables, read_env, substitute
 from nomadpy.importers.inputs import Inputs
@@ -16,6 +17,7 @@ from nomadpy.importers.model import slug
 from nomadpy.importers.service_inputs import Checkout
 from nomadpy.importers.source import Field, Lookup
 
+ACCEPT = "x-nomadpy-accept"
 MAX_EXTENDS = 20
 MAX_INCLUDE_DEPTH = 10
 _SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
@@ -74,7 +76,7 @@ def project_name(inputs: Inputs) -> str:
 
 
 class Project(_Variables):
-    """The merged Compose document. `services` contains only services whose profiles are active."""
+    """The merged Compose document. `services` has the services, jobs and `pre_start` steps whose profiles are active."""
 
     def __init__(self, inputs: Inputs) -> None:
         super().__init__(inputs)
@@ -83,6 +85,7 @@ class Project(_Variables):
         """The project directory of each included file."""
         self._mount_definitions: list[str] = []
         self._loaded: set[str] = set()
+        inputs.accepted = []
         self._kept = inputs.fallbacks.variables.keys() - {*self._local, *inputs.fallbacks.stored}
         self.root = self._assemble(self._load(inputs.paths))
         drop_reset(self.root)
@@ -91,7 +94,9 @@ class Project(_Variables):
         explicit_name = self.variables.get("COMPOSE_PROJECT_NAME") or self.root["name"].text()
         inputs.name = inputs.name or explicit_name or os.path.basename(os.path.abspath(self.folder))
         services = self.root["services"].entries()
+        self.steps = add_steps(services)
         selected = _with_dependencies(services, inputs.services)
+        selected |= {name for name, step in self.steps.items() if step.service in selected}
         self.services = {
             name: service
             for name, service in services.items()
@@ -117,6 +122,11 @@ class Project(_Variables):
         if inputs.compose_semantics:
             return inputs.cluster.network
         return inputs.joins_network(slug(inputs.name), (inputs.namespace or "default",))
+
+    def image_owner(self, name: str) -> str:
+        """Return the service whose image a service runs, which for a step is usually the one that it belongs to."""
+        step = self.steps.get(name)
+        return step.service if step and not step.has_own_image else name
 
     def scoped(self, name: str) -> str:
         """The name of a service or volume in the cluster."""
@@ -152,6 +162,7 @@ class Project(_Variables):
             document for path in paths for document in self.inputs.parse(path, named_by, TAGS)
         ]
         for document in documents:
+            adopt_jobs(document)
             for holder in (document, *document["services"].entries().values()):
                 holder.ignore(*(key for key in holder.entries() if key.startswith("x-")))
             self._loaded.add(self.relative(document.file))
@@ -160,6 +171,7 @@ class Project(_Variables):
                 if isinstance(field.value, str):
                     field.has_variables = has_variables(field.value)
                     field.value = substitute(field.value, self.variables, field)
+            self.inputs.accepted = [*self.inputs.accepted, *document[ACCEPT].texts()]
             for service in document["services"].entries().values():
                 normalize(service)
         return documents
@@ -213,6 +225,8 @@ class Project(_Variables):
         files = [document["services"].entries() for document in documents]
         # Compose refuses to extend a service that is defined only in another listed file; this importer allows it.
         all_services = {name: service for services in files for name, service in services.items()}
+        for name, service in (entry for services in files for entry in services.items()):
+            check_same_kind(all_services[name], service)
         resolved = [
             {
                 name: self._extend(service, all_services | services)
@@ -287,6 +301,8 @@ def _adopt(root: Field, section: str, included: Field | None) -> None:
     definitions = root[section].entries()
     for name, base in included.entries().items():
         override = definitions.get(name)
+        if override is not None:
+            check_same_kind(base, override)
         if override is None:
             definitions[name] = base
         elif content_of(override) != content_of(base):

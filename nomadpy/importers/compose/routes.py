@@ -36,14 +36,14 @@ _DISCARD_PORT = 9
 def report_labels(service: Field) -> None:
     """Report routes in an import that does not convert them."""
     if service[_EXPOSE]:
-        service.differs(
-            f"only `nomadpy up` and -semantics=compose serve the host names in {_EXPOSE}"
-        )
-    if any(key.startswith(TRAEFIK_PREFIX) for key in service["labels"].entries()):
-        service["labels"].differs(
-            "Traefik cannot find this container's address through Docker; `nomadpy up` and "
-            "-semantics=compose turn its labels into ingress routes"
-        )
+        service[_EXPOSE].skip("only `nomadpy up` and -semantics=compose serve these host names")
+    for labels in (service["labels"], service["deploy"]["labels"]):
+        is_disabled = str(labels[f"{TRAEFIK_PREFIX}enable"].value).lower() == "false"
+        if not is_disabled and any(key.startswith(TRAEFIK_PREFIX) for key in labels.entries()):
+            labels.blocks(
+                "Traefik cannot find this container's address through Docker; `nomadpy up` and "
+                "-semantics=compose turn a service's own `labels` into ingress routes"
+            )
 
 
 def add_routes(workloads: dict[str, Workload]) -> list[Field]:

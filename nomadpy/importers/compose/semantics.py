@@ -18,7 +18,7 @@ from nomadpy.importers.model import (
     Workload,
 )
 from nomadpy.importers.source import Field
-from nomadpy.importers.target import NEWER_OPTIONS, RESERVED_MB
+from nomadpy.importers.target import NEWER_OPTIONS
 from nomadpy.jobspec.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.models.access.grant import (
     GRANTS_ATTRIBUTE,
@@ -27,11 +27,6 @@ from nomadpy.models.access.grant import (
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.nodes.node import DOCKER_OPTIONS_ATTRIBUTE
 
-DEFAULT_RESERVATION_MB = 300
-"""A deployed service that reserves this much keeps doing so, because a change would replace it."""
-_IDLE_RESERVATION_MB = 64
-_BORROWER_OOM_SCORE = 1000
-"""The kernel kills these tasks first, until their node has ranked them; see agent/protection/ranking.py."""
 _STARTUP_S = 5
 """How long a new instance without a health check runs before it replaces the old one."""
 
@@ -89,7 +84,8 @@ def set_lifecycle(workloads: dict[str, Workload]) -> None:
         group, deploy = workload.groups[0], workload.origin["deploy"]
         serves = _serves(group)
         is_job = "job" in deploy["mode"].text() or (workload.id, "complete") in waits
-        if workload.type == "batch" and not is_job and (serves or len(group.containers) > 1):
+        has_guests = any(container.stage == "poststart" for container in group.containers)
+        if workload.type == "batch" and not is_job and (serves or has_guests):
             # Only service jobs have rolling updates.
             workload.type = "service"
             _report_clean_exit(workload.origin, group.restart)
@@ -179,35 +175,6 @@ def _has_declared_state(container: Container) -> bool:
         not (mount.read_only or mount.is_shared) and mount.kind != "member"
         for mount in container.mounts
     )
-
-
-def limit_memory(project: Project, workloads: dict[str, Workload]) -> None:
-    """Give services without a memory limit the most that is safe for the node and the namespace's quota."""
-    borrow_mb = project.inputs.cluster.borrow_mb
-    containers = (container for job in workloads.values() for container in job.groups[0].containers)
-    unlimited = [container for container in containers if container.memory_limit_mb < 0]
-    former_mb = project.inputs.cluster.former_borrow_mb
-    if former_mb and any(
-        project.storage.deployed.limits_mb.get(c.name) == former_mb for c in unlimited
-    ):
-        borrow_mb = former_mb
-    for container in unlimited:
-        if borrow_mb:
-            deployed_mb = project.storage.deployed.reserved_mb.get(container.name)
-            default_mb = deployed_mb if deployed_mb == DEFAULT_RESERVATION_MB else None
-            container.memory_mb = container.memory_mb or default_mb or _IDLE_RESERVATION_MB
-            container.memory_limit_mb, container.borrows = max(borrow_mb, container.memory_mb), True
-            container.options["oom_score_adj"] = _BORROWER_OOM_SCORE
-        else:
-            container.memory_mb = container.memory_limit_mb = max(RESERVED_MB, container.memory_mb)
-    if unlimited:
-        note = (
-            f"can use up to {borrow_mb} MiB, and can be killed if its node runs out of memory"
-            if borrow_mb
-            else f"reserves {RESERVED_MB} MiB and is limited to that"
-        )
-        names = ", ".join(container.name for container in unlimited)
-        project.root["services"].differs(f"a service without mem_limit {note}: {names}")
 
 
 def add_placement(project: Project, workload: Workload) -> None:

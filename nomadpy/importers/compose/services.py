@@ -10,12 +10,16 @@ from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
+from nomadpy.importers.compose.derived import is_job
 from nomadpy.importers.compose.extensions import report_unknown_keys
 from nomadpy.importers.compose.gpus import share_gpus
+from nomadpy.importers.compose.harmless import HARMLESS, account_for_harmless
 from nomadpy.importers.compose.images import add_pin, image_of
+from nomadpy.importers.compose.jobs import apply_triggers, declare_trigger
 from nomadpy.importers.compose.merging import HOOKS, PLAIN_NAME
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
 from nomadpy.importers.compose.ports import connect, gate_ports
+from nomadpy.importers.compose.pre_start import attach_steps
 from nomadpy.importers.compose.private_values import hide_values
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.quoting import normalize_value, split_command
@@ -39,23 +43,29 @@ from nomadpy.importers.docker import (
     words,
 )
 from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.memory import limit_memory
 from nomadpy.importers.model import Check, Container, Group, Secret, Wait, Workload, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.docker_needs import extra_caps
 from nomadpy.models.jobs.preview import is_preview
 
+__all__ = ["HARMLESS", "REASONS", "read"]
+
 REASONS = {
-    "build": "only `nomadpy up` builds images, so the image must be in a registry that the nodes can reach",
     "pid ipc uts cgroup userns_mode": "namespaces are not shared with the host or other services; use a job file for that",
     "networks": "only services in the cluster network are isolated, with `nomadpy up` or -semantics=compose",
     "ipam ipv4_address ipv6_address": "addresses are assigned by the cluster; services reach each other by name",
     "devices platform volumes_from post_start pre_stop": "Swarm ignores it; use `nomadpy up` or -semantics=compose",
     "endpoint_mode": "the modes are vip and, in the cluster network, dnsrr",
-    "rollback_config": "rollbacks use the update_config settings",
+    "external": "outside the cluster network, services cannot reach those of other projects",
+    "models": "models are not served; run a model server as a service",
+    "use_api_socket": "mount /var/run/docker.sock instead, which needs a grant",
+    "umask": "set it in the container's command or entrypoint",
+    "label_file": "move its labels to `labels`",
+    "privileged": "a hook or a build cannot have more privileges than its container",
     "driver driver_opts": "volumes are directories on a single node or, with `nomadpy up`, NFS shares with common options, and networks are part of the cluster network",
     "secrets configs volumes": "no service uses them",
-    "window": "restarts are counted over the task's lifetime",
 }
 LISTS = {
     "cap_add": "cap_add",
@@ -80,22 +90,29 @@ def read(inputs: Inputs) -> list[Workload]:
     project = Project(inputs)
     workloads: dict[str, Workload] = {}
     for name, service in project.services.items():
+        declare_trigger(service)
         group = Group(
             slug(name), [_container(project, name, service)], waits=_waits(project, service)
         )
         workloads[name] = Workload(project.scoped(name), service, [group])
     waits = [wait for workload in workloads.values() for wait in workload.groups[0].waits]
-    for workload in workloads.values():
-        awaited = Wait(workload.id, "complete") in waits
+    for name, workload in workloads.items():
+        awaited = name in project.steps or Wait(workload.id, "complete") in waits
         add_deployment(
             workload.origin, workload, awaited=awaited, swarm=not inputs.compose_semantics
         )
+    if inputs.compose_semantics:
+        inherit_volumes(project, {name: job.groups[0] for name, job in workloads.items()})
+    attach_steps(project, workloads)
     if inputs.compose_semantics:
         _as_in_compose(project, workloads)
     else:
         connect(project, workloads)
         for service in project.services.values():
             report_labels(service)
+    containers = (task for workload in workloads.values() for task in workload.groups[0].containers)
+    if effect := limit_memory(containers, inputs.cluster, project.storage.deployed):
+        project.root["services"].differs(f"a service without mem_limit {effect}")
     for name, service in project.services.items():
         if name not in workloads and (field := service[SCHEDULE] or service[DISPATCH]):
             raise field.error("needs a service that does not share another's network")
@@ -104,6 +121,7 @@ def read(inputs: Inputs) -> list[Workload]:
         context = {"is_needed": workload.id in needed, "is_preview": is_preview(inputs.name)}
         add_schedule(workload, **context)
         add_dispatch(workload, list(workloads.values()), **context)
+        apply_triggers(workload)
     if project.in_cluster_network:
         join_network(project, workloads)
     else:
@@ -116,13 +134,12 @@ def read(inputs: Inputs) -> list[Workload]:
     for workload in workloads.values() if inputs.compose_semantics else ():
         gate_ports(project, workload)
     hide_values(project, workloads)
-    _omit_unused(project)
     report_unknown_keys(project.root)
+    account_for_harmless(project)
     return list(workloads.values())
 
 
 def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
-    inherit_volumes(project, {name: workload.groups[0] for name, workload in workloads.items()})
     semantics.share_networks(project, workloads)
     connect(project, workloads)
     converted = add_routes(workloads)
@@ -135,19 +152,8 @@ def _as_in_compose(project: Project, workloads: dict[str, Workload]) -> None:
             preview.isolate(project.inputs.name, workload, own_names, project.inputs.sandbox)
     semantics.set_lifecycle(workloads)
     share_gpus(project, workloads)
-    semantics.limit_memory(project, workloads)
     for workload in workloads.values():
         semantics.add_placement(project, workload)
-
-
-def _omit_unused(project: Project) -> None:
-    """Report what Compose does not act on either."""
-    for service in project.services.values():
-        service["develop"].omit("files are not watched; run `nomadpy up` again after a change")
-    for section in ("volumes", "secrets", "configs"):
-        for definition in project.root[section].children():
-            if definition.value and not any(part.read or part.asked for part in definition.walk()):
-                definition.omit("no active service uses it")
 
 
 def _waits(project: Project, service: Field) -> list[Wait]:
@@ -159,7 +165,12 @@ def _waits(project: Project, service: Field) -> list[Wait]:
             entry["restart"].approximate(
                 "the service keeps running when its dependency is updated, and can reconnect to the same address"
             )
-        if name in project.services:
+        if name in project.services and is_job(project.services[name]):
+            if not is_job(service):
+                raise entry.error("is a job, which a service cannot depend on; use pre_start")
+            reason = "a job does not run the jobs that it depends on; run their commands in it"
+            entry.remarks.append((NOT_TAKEN, reason))
+        elif name in project.services:
             waits.append(
                 Wait(project.scoped(name), entry["condition"].choice(CONDITIONS, "running"))
             )
@@ -173,7 +184,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
     split = words if swarm else split_command
     container = Container(
         slug(name),
-        image=image_of(project, name, service),
+        image=image_of(project, name),
         # An empty entrypoint clears the image's entrypoint, which Docker expects as [""].
         entrypoint=split(service["entrypoint"]) or ([""] if service["entrypoint"] else []),
         args=split(service["command"]),
@@ -188,7 +199,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         if not re.fullmatch(r"[A-Za-z_]\w*", key := entry.text(), re.ASCII):
             raise entry.invalid("the name of an environment variable, such as DATABASE_URL")
         container.env[key] = container.reveal(Secret(key))
-    add_pin(project, service, container)
+    add_pin(project, name, container)
     container.actions = backup_commands(service)
     _health(service["healthcheck"], container, restarts=swarm)
     if not swarm:

@@ -18,7 +18,6 @@ from nomadpy.importers.compose.binds import (
 )
 from nomadpy.importers.compose.checkout import note_lookups, note_mount
 from nomadpy.importers.compose.data_protection import REPLICATION, replication_of
-from nomadpy.importers.compose.mount_options import note_unsupported, note_unsupported_volume
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.swarm.mounts import expand_files, expand_paths, templated_volume
 from nomadpy.importers.compose_host import mount_place
@@ -43,7 +42,7 @@ __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES", "SHARED", "add_storage", "si
 
 SHARED = "x-nomadpy-shared"
 _USES: WeakKeyDictionary[Project, list[Use]] = WeakKeyDictionary()
-_MODES = frozenset(("ro", "rw", "nocopy", "cached", "delegated", "consistent"))
+_MODES = frozenset("ro rw nocopy cached delegated consistent z Z private rprivate".split())
 _DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}
 _SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?([kmgt]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
 
@@ -81,7 +80,7 @@ def add_storage(project: Project, service: Field, container: Container) -> None:
                 container.mounts.append(item)
     container.files += files.values()
     container.files.sort(key=lambda file: file.copied_with is not None)
-    if project.inputs.compose_semantics:
+    if project.inputs.compose_semantics and container.name not in project.steps:
         _add_image_volumes(project, service, container)
 
 
@@ -107,7 +106,7 @@ def inherit_volumes(project: Project, groups: dict[str, Group]) -> None:
             if source not in service["depends_on"].entries():
                 groups[name].waits.append(Wait(project.scoped(source), "running"))
             if groups[name].count > 1 and any(mount.kind == "member" for mount in heir.mounts):
-                entry.differs("only instances with the same index share an anonymous volume")
+                entry.blocks("only instances with the same index share an anonymous volume")
 
     while pending:
         inherit(min(pending))
@@ -192,8 +191,10 @@ def _volume(
     project: Project, service: Field, entry: Field, container: Container
 ) -> list[Mount] | list[File]:
     kind, mount = _parse(entry)
-    if entry.is_text and _short(entry)[2] - _MODES:
-        entry.differs("only the ro and rw options are imported")
+    if entry.is_text and (modes := _short(entry)[2] - _MODES - {""}):
+        entry.skip(f"the mount does not get the option {', '.join(sorted(modes))}")
+    if kind == "bind" and not entry.is_text:
+        _account_for_bind(project, entry, mount)
     mount = expand_paths(project, service, entry, mount)
     if kind == "bind" and MARK in mount.source:
         entry.differs("without a grant, the nodes must allow this host path")
@@ -223,10 +224,22 @@ def _volume(
             for named in _named(project, service, container.name, entry, mount)
         ]
     elif project.inputs.compose_semantics:
-        return _anonymous(project, service, container.name, mount)
+        # A step gets its service's anonymous volumes instead.
+        if container.name not in project.steps:
+            return _anonymous(project, service, container.name, mount)
     else:
-        entry.skip("anonymous volumes are not created; the files stay in the container")
+        entry.differs(
+            "the files stay in the container; as in Swarm, a new task starts without them"
+        )
     return []
+
+
+def _account_for_bind(project: Project, entry: Field, mount: Mount) -> None:
+    for propagation in ("private", "rprivate"):
+        entry["bind"].accept(propagation=propagation, recursive="enabled")
+    is_missing = project.inputs.list_files(project.path(mount.source, entry)) == []
+    if mount.source.startswith("/") or not is_missing:
+        entry["bind"].ignore("create_host_path")
 
 
 def _note_volume(
@@ -247,12 +260,7 @@ def _note_volume(
     if kind == "volume" and mount.source:
         volume = project.root["volumes"][mount.source]
         fields += [volume["name"], volume["external"]]
-        if not _is_external(volume):
-            note_unsupported_volume(
-                project, task, _cluster_name(project, mount.source, volume), volume
-            )
     note_mount(project, task, mount.target, fields)
-    note_unsupported(project, task, entry, kind, mount)
     if kind == "bind" and not mount.source.startswith("/etc/"):
         path, target = project.path(mount.source, entry), posixpath.normpath(mount.target)
         if any(isinstance(item, File) for item in items):

@@ -65,7 +65,7 @@ def _value(expression: str, known: Mapping[str, str], where: Field, depth: int) 
     is_set = bool(known.get(name)) if colon else name in known
     where.lookups.append(Lookup(name, known.get(name), other if operator == "-" else ""))
     if name == "COMPOSE_PROJECT_NAME" and name not in known:
-        where.differs(f"only Docker Compose sets {name} automatically; add it to .env")
+        where.blocks(f"only Docker Compose sets {name} automatically; add it to .env")
     if operator == "+":
         return substitute(other, known, where, depth + 1) if is_set else ""
     if is_set:

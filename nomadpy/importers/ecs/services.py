@@ -10,6 +10,7 @@ import re
 
 from nomadpy.importers.ecs.tasks import read_task
 from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.memory import limit_memory
 from nomadpy.importers.model import (
     DISTINCT_HOSTS,
     Endpoint,
@@ -24,16 +25,19 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 
 REASONS = {
-    "executionRoleArn taskRoleArn role roleArn": "IAM is not supported; tasks use workload identities",
-    "logConfiguration firelensConfiguration": "logs are stored on the node; read them with `nomadpy alloc logs`",
-    "cluster clusterArn launchType requiresCompatibilities platformVersion capacityProviderStrategy": (
-        "jobs run on this cluster's nodes"
-    ),
+    "taskRoleArn role roleArn": "IAM is not supported; tasks use workload identities",
     "networkConfiguration": "subnets and security groups are not supported",
     "serviceRegistries": "the job is registered as a service under its own name",
     "efsVolumeConfiguration": "the volume is an empty directory on a single node",
     "environmentFiles": "files in S3 are not read; add their contents to environment",
     "repositoryCredentials": "add an auth block to the task or the docker plugin",
+}
+HARMLESS = {
+    "logConfiguration firelensConfiguration": "logs are stored on the node; read them with `nomadpy alloc logs`",
+    "cluster clusterArn launchType requiresCompatibilities platformVersion capacityProviderStrategy": (
+        "jobs run on this cluster's nodes"
+    ),
+    "executionRoleArn": "the nodes pull the images, and store the logs",
 }
 _STATUS = (
     "serviceArn status runningCount pendingCount deployments events createdAt createdBy".split()
@@ -64,7 +68,11 @@ def read(inputs: Inputs) -> list[Workload]:
                 raise task["family"].error("is defined twice; keep only one revision")
     workloads = [_service(service, tasks) for service in services]
     used = {_family(service) for service in services}
-    return workloads + [_single_run(task) for family, task in tasks.items() if family not in used]
+    workloads += [_single_run(task) for family, task in tasks.items() if family not in used]
+    for workload in workloads:
+        if effect := limit_memory(workload.groups[0].containers, inputs.cluster):
+            workload.origin.differs(f"a container without a memory limit {effect}")
+    return workloads
 
 
 def _lower_keys(document: Field) -> None:

@@ -55,7 +55,7 @@ def read_task(task: Field) -> Group:
             containers[name].mounts += [
                 mount._replace(read_only=read_only or mount.read_only) for mount in mounts
             ]
-            source.differs(
+            source.blocks(
                 "the container's mount points are shared, but volumes declared by its image are not"
             )
     _resources(task, specs, containers)
@@ -241,7 +241,8 @@ def _in_order(specs: dict[str, Field], containers: dict[str, Container]) -> list
             needed.sidecar = stays and (needed.sidecar or not needed.stage)
             needed.stage = "prestart"
             if condition.text().upper() in ("HEALTHY", "COMPLETE"):
-                condition.differs(f"it is treated as {'START' if stays else 'SUCCESS'}")
+                report = condition.blocks if stays else condition.differs
+                report(f"it is treated as {'START' if stays else 'SUCCESS'}")
     for name, container in containers.items():
         essential = specs[name]["essential"]
         if not essential.flag(True) and not container.stage:

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from nomadpy.importers.collisions import TakenNames
-from nomadpy.importers.jobs.stack import STACK_KEY
 from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field, field_of
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
@@ -19,6 +18,7 @@ from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.jobspec.parsing.document import read_json
 from nomadpy.models.images import PLATFORM_PATTERN
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import FRESH_CONTAINERS_KEY, STACK_KEY
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
 from nomadpy.runtime.units import SECOND
 
@@ -53,7 +53,7 @@ def job_fields(raw: dict[str, Any]) -> Field:
     }
     _accept_defaults(job, _fields({"ID": "-", "Type": job["Type"].text(), "TaskGroups": [group]}))
     job.ignore(*_STATE)
-    job["Meta"].ignore(STACK_KEY)
+    job["Meta"].ignore(STACK_KEY, FRESH_CONTAINERS_KEY)
     return job
 
 

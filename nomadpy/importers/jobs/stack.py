@@ -23,7 +23,7 @@ from nomadpy.jobspec.validation.job import check
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_preview
 from nomadpy.models.jobs.run import RunPolicy
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
+from nomadpy.models.jobs.stack_meta import FRESH_CONTAINERS_KEY, JOB_FILE_KEY, STACK_KEY
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.runtime.units import SECOND
 
@@ -31,7 +31,10 @@ __all__ = [
     "JOB_FILE_KEY",
     "MAX_JOBS",
     "MAX_VARIABLE_BYTES",
+    "NO_MANUAL_RUNS_KEY",
+    "PRE_START_KEY",
     "STACK_KEY",
+    "TEMPLATE_HASH_KEY",
     "JobText",
     "Stack",
     "stack_of",
@@ -39,6 +42,12 @@ __all__ = [
 
 NETWORK_KEY = "nomadpy_network"
 """The job meta key that marks a Kubernetes or Swarm stack as using the cluster network."""
+PRE_START_KEY = "nomadpy_pre_start"
+"""The group meta key that marks a Compose `pre_start` step. Its value changes when the step's service is recreated."""
+NO_MANUAL_RUNS_KEY = "nomadpy_no_manual_runs"
+"""The group meta key that marks a Compose job which `run` must reject."""
+TEMPLATE_HASH_KEY = "nomadpy_template_hash"
+"""The group meta key that changes with a Kubernetes pod template."""
 MAX_JOBS = 500
 MAX_VARIABLE_BYTES = 64 * 1024
 
@@ -155,14 +164,16 @@ def _job_block(workload: Workload, routes: list[Route], stack: Stack) -> Block:
         namespace="" if workload.namespace == "default" else workload.namespace,
         priority=workload.priority or None,
         meta={STACK_KEY: stack.name}
-        | ({NETWORK_KEY: "cluster"} if workload.in_cluster_network else {}),
+        | ({NETWORK_KEY: "cluster"} if workload.in_cluster_network else {})
+        | ({FRESH_CONTAINERS_KEY: "true"} if workload.restarts_in_new_containers else {}),
     )
     if schedule := workload.schedule:
         block.add(
             "periodic",
-            crons=[schedule.spec],
+            crons=[schedule.spec, *schedule.more_specs],
             time_zone=schedule.zone,
-            prohibit_overlap=not schedule.overlap or None,
+            prohibit_overlap=not (schedule.overlap or schedule.queues) or None,
+            max_running=1 if schedule.queues else None,
             enabled=None if schedule.enabled else False,
         )
     if dispatch := workload.dispatch:

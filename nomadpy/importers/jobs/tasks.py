@@ -143,12 +143,12 @@ def _meta(container: Container) -> dict[str, str]:
 
 
 def restart_block(restart: Restart) -> Block:
-    """Return a `restart` block. Limited attempts use a one-year interval to approximate the task's lifetime."""
-    attempts, delay_s = restart
+    """Return a `restart` block. Without a window, a one-year interval approximates the task's lifetime."""
+    attempts, delay_s, window_s = restart
     if attempts is None:
         attempts, interval_s, mode = 10, max(60, 12 * delay_s), "delay"
     else:
-        interval_s, mode = max(_YEAR_S, attempts * delay_s), "fail"
+        interval_s, mode = max(window_s or _YEAR_S, attempts * delay_s), "fail"
     return Block(
         "restart",
         attempts=attempts,

@@ -62,7 +62,4 @@ def _add_checksums(pod: Pod) -> None:
             continue
         if pod.in_cluster_network:
             pod.group.meta[name] = annotation.text()
-        else:
-            annotation.approximate(
-                "tasks restart when their files or ConfigMaps change, but not when only this does"
-            )
+        annotation.read = True

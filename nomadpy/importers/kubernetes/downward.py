@@ -35,7 +35,7 @@ def fact(pod: Pod, origin: Field, container: Field) -> str | None:
             items |= pod.instance_metadata
             return items.get(path.removeprefix(f"{prefix}['").removesuffix("']"), "")
     return {
-        "metadata.name": pod.name or f"{group.name}-{reference('NOMAD_SHORT_ALLOC_ID')}",
+        "metadata.name": pod.name,
         "metadata.namespace": reference("NOMAD_NAMESPACE"),
         "metadata.uid": reference("NOMAD_ALLOC_ID"),
         "spec.serviceAccountName": pod.spec["serviceAccountName"].text() or "default",
@@ -54,6 +54,8 @@ def _resource(pod: Pod, source: Field, container: Field) -> str | None:
     kind, _, resource = source["resource"].required().partition(".")
     resources = container["resources"]
     amount = resources[kind][resource] or resources["limits"][resource]
+    if not amount and kind == "limits":
+        amount = pod.spec["resources"]["limits"][resource]
     if not amount and kind != "requests":
         is_whole = quantity(source["divisor"]) in (0, 1) and resource in _CAPACITIES
         return reference(_CAPACITIES[resource]) if is_whole else None

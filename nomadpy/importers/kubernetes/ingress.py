@@ -44,7 +44,7 @@ def add_ingress(ingress: Field, targets: Targets) -> list[BlockedRoute]:
         ingress.differs("there are no ingress classes, so an internal route is public too")
     secured = {host for tls in spec["tls"] for host in tls["hosts"].texts()}
     for tls in spec["tls"]:
-        tls["secretName"].skip(
+        tls["secretName"].approximate(
             "the route gets an automatic certificate; to use your own, see `nomadpy ingress certificate upload`"
         )
     (spec["defaultBackend"] or spec["backend"]).skip("a route needs a host name; add a rule")

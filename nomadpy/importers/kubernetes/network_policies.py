@@ -46,7 +46,7 @@ def add_network_policies(objects: Objects, targets: Targets, *, has_network: boo
         elif has_network:
             policy.differs("its jobs run only on nodes in the cluster network")
         else:
-            policy.differs("without the cluster network, it restricts only who can use a Service")
+            policy.blocks("without the cluster network, it restricts only who can use a Service")
 
 
 def _selects_hook(objects: Objects, policy: Field) -> bool:
@@ -140,7 +140,8 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
         egress=egress if outbound else None,
     )
     for policy in outbound:
-        policy["spec"].differs("egress rules restrict only connections that leave the cluster")
+        if not any(_allows_everything(rule) for rule in policy["spec"]["egress"]):
+            policy["spec"].blocks("egress rules restrict only connections that leave the cluster")
     endpoints = [] if is_open else pod.group.endpoints
     public = {
         endpoint.label
@@ -153,16 +154,20 @@ def _apply(policies: list[Field], workload: Workload, pod: Pod, peers: _Peers) -
     if pod.in_cluster_network:
         is_exposed = any((end.published and not end.local) or end.is_routed for end in endpoints)
         if not is_open and (is_exposed or any(port.static for port in pod.group.ports.values())):
-            inbound[0].differs(
+            inbound[0].blocks(
                 f'it does not restrict the published ports and routes of job "{workload.id}"'
             )
     elif not is_open and (
         public or set(pod.group.ports) - {endpoint.label for endpoint in endpoints}
     ):
-        inbound[0].differs(
+        inbound[0].blocks(
             f'job "{workload.id}" has ports that any task in the cluster can use: those that are '
             "published, routed, UDP or in no Service"
         )
+
+
+def _allows_everything(rule: Field) -> bool:
+    return not (list(rule["to"]) or list(rule["ports"]))
 
 
 def _callers(rules: list[Field], pod: Pod, peers: _Peers) -> set[str]:
@@ -223,7 +228,7 @@ def _egress(rules: list[Field]) -> tuple[str, ...] | None:
             # DNS is always allowed.
             rule.read = True
             continue
-        rule["ports"].differs("every port of these destinations is allowed")
+        rule["ports"].blocks("every port of these destinations is allowed")
         is_open |= not list(rule["to"])
         for peer in rule["to"]:
             peer.ignore("podSelector", "namespaceSelector")

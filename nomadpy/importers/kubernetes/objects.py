@@ -16,7 +16,9 @@ _UNITS = {"": 1, "m": 1e-3, "k": 1e3, "M": 1e6, "G": 1e9, "T": 1e12}
 _UNITS |= {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40}
 _DEPLOY_HOOKS = ("pre-install", "post-install", "pre-upgrade", "post-upgrade")
 _WITHOUT_EFFECT = {
-    **dict.fromkeys(("ConfigMap", "Secret"), "no pod in the imported files uses it"),
+    **dict.fromkeys(
+        ("ConfigMap", "Secret", "PersistentVolumeClaim"), "no pod in the imported files uses it"
+    ),
     **dict.fromkeys(
         ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
         "it grants access to the Kubernetes API, which does not exist here",
@@ -30,7 +32,6 @@ _WITHOUT_EFFECT = {
     "Gateway": "the cluster's ingress serves the routes, with automatic certificates",
 }
 _UNUSED = {
-    "PersistentVolumeClaim": "no pod in the imported files uses it",
     **dict.fromkeys(
         ("PersistentVolume", "StorageClass"),
         "it is imported only if it names a CSI driver and a claim in the imported files uses it",

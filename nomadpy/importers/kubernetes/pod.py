@@ -34,7 +34,9 @@ class Pod:
     """The Service that governs its StatefulSet."""
     destination: Destination = field(default_factory=Destination)
     name: str = ""
-    """Its name, or "" if every instance gets a random one."""
+    """Its name, with references to what differs between instances."""
+    hostname: str = ""
+    """Its hostname, unless its spec sets one."""
     needs_api: bool = False
     instance_metadata: dict[str, str] = field(default_factory=dict)
     """The labels and annotations that its controller gives each pod."""

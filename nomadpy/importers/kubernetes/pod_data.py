@@ -271,5 +271,5 @@ def _directory_mount(files: list[File], entry: Field, mount: Mount, pod: Pod) ->
     else:
         kind: Literal["scratch", "sandbox"] = "scratch" if has_secrets else "sandbox"
         return Mount(kind, mount.source, posixpath.normpath(mount.target), read_only=True)
-    entry.differs(f"the image's files in this directory stay visible, because {reason}")
+    entry.blocks(f"the image's files in this directory stay visible, because {reason}")
     return None

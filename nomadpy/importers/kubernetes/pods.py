@@ -8,13 +8,13 @@ from nomadpy.importers.kubernetes.placement import add_placement
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.pod_data import add_environment, add_mounts, expand
 from nomadpy.importers.kubernetes.probes import add_hooks, add_probes
-from nomadpy.importers.model import MIB, Container, Rule, reference, slug
+from nomadpy.importers.memory import IDLE_RESERVATION_MB, limit_memory
+from nomadpy.importers.model import MIB, Container, Restart, Rule, reference, slug
 from nomadpy.importers.source import Field
+from nomadpy.importers.target import Cluster
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, SHARED_PROCESSES
 
-_IDLE_RESERVATION_MB = 64
-"""Kubernetes reserves nothing for a container without a request, but every task reserves some memory."""
-_DEFAULT_MEMORY_MB = 300
+_RESTART_POLICIES = {name: name for name in ("Always", "OnFailure", "Never")}
 
 
 def read_pod(pod: Pod) -> None:
@@ -27,7 +27,10 @@ def read_pod(pod: Pod) -> None:
             spec["dnsPolicy"].blocks("service names do not resolve in host network mode")
     else:
         group.hostname = (
-            group.hostname or spec["hostnameOverride"].text() or spec["hostname"].text()
+            group.hostname
+            or spec["hostnameOverride"].text()
+            or spec["hostname"].text()
+            or pod.hostname
         )
     if not list(spec["containers"]):
         raise spec["containers"].error("is missing")
@@ -35,12 +38,18 @@ def read_pod(pod: Pod) -> None:
         for port in container_spec["ports"]:
             _add_port(pod, port)
     for container_spec in spec["initContainers"]:
-        is_sidecar = container_spec["restartPolicy"].choice({"Always": True}, False)
-        container = _container(pod, container_spec, is_sidecar=is_sidecar)
+        policy = container_spec["restartPolicy"].choice(_RESTART_POLICIES, "")
+        container = _container(pod, container_spec, is_sidecar=policy == "Always")
+        if policy == "Never":
+            container.restart = Restart(0)
+        elif policy == "OnFailure" and group.restart.attempts == 0:
+            container.restart = Restart(group.reschedules or None, 10)
         container.stage = "prestart"
         container.after = [before.name for before in group.containers[-1:]]
         group.containers.append(container)
     group.containers += [_container(pod, container_spec) for container_spec in spec["containers"]]
+    for container_spec in spec["containers"]:
+        container_spec.accept(restartPolicy=spec["restartPolicy"].text("Always"))
     _share_processes(pod)
     add_placement(spec, group, pod.labels)
     _account_for_fs_group(pod)
@@ -180,7 +189,7 @@ def _security(container_context: Field, pod_context: Field, container: Container
         if user.integer():
             context.ignore("runAsNonRoot")
         elif not user and not context["runAsNonRoot"].read:
-            context["runAsNonRoot"].approximate(
+            context["runAsNonRoot"].skip(
                 "the container runs as its image's user, even if that is root; set runAsUser"
             )
     pod_context.accept(supplementalGroupsPolicy="Merge")
@@ -201,22 +210,46 @@ def _security(container_context: Field, pod_context: Field, container: Container
     }
 
 
+def _request(spec: Field, resource: str) -> float:
+    """Return a container's or a pod's request, which defaults to its limit."""
+    requested, limit = (
+        quantity(spec["resources"][key][resource]) for key in ("requests", "limits")
+    )
+    return requested or limit
+
+
+def _share_of_pod(pod: Pod, resource: str) -> float:
+    """Divide what the pod requests beyond its containers' requests among the containers that have none."""
+    requests = [_request(spec, resource) for spec in pod.spec["containers"]]
+    return max(0, _request(pod.spec, resource) - sum(requests)) / max(1, requests.count(0))
+
+
 def _resources(pod: Pod, spec: Field, container: Container) -> None:
     requests, limits = spec["resources"]["requests"], spec["resources"]["limits"]
-    cpu_limit = quantity(limits["cpu"])
-    container.cores = quantity(requests["cpu"]) or cpu_limit
-    limits["cpu"].differs("CPU is shared by weight, without a hard limit")
-    for memory in (requests["memory"], limits["memory"]):
+    shared = pod.spec["resources"]
+    container.cores = _request(spec, "cpu") or _share_of_pod(pod, "cpu")
+    for limit in (limits["cpu"], shared["limits"]["cpu"]):
+        limit.differs("CPU is shared by weight, without a hard limit")
+    pod_limit = shared["limits"]["memory"]
+    if len(pod.containers) > 1:
+        pod_limit.differs("each container without a limit of its own can use this much")
+    for memory in (requests["memory"], limits["memory"], shared["requests"]["memory"], pod_limit):
         if 0 < quantity(memory) < MIB:
             raise memory.invalid("at least 1Mi (a lowercase m means thousandths of a byte)")
-    reserved_mb, limit_mb = quantity(requests["memory"]) / MIB, quantity(limits["memory"]) / MIB
-    container.set_memory(reserved_mb, limit_mb, spec, report=False)
+    reserved_mb = (_request(spec, "memory") or _share_of_pod(pod, "memory")) / MIB
+    limit_mb = (quantity(limits["memory"]) or quantity(pod_limit)) / MIB
+    if limit_mb and not reserved_mb:
+        # The other containers have requested all of the pod's memory.
+        reserved_mb = min(limit_mb, IDLE_RESERVATION_MB)
+    container.set_memory(reserved_mb, limit_mb, spec)
     if not limit_mb and pod.destination.may_borrow:
-        container.memory_mb = reserved_mb or _IDLE_RESERVATION_MB
+        # Kubernetes reserves nothing without a request, but every task reserves some memory.
+        container.memory_mb = reserved_mb or IDLE_RESERVATION_MB
         container.options["memory_hard_limit"] = -1
     elif not limit_mb:
-        spec.blocks(
-            f"it is limited to {round(reserved_mb) or _DEFAULT_MEMORY_MB} MiB, because its namespace has a quota, "
+        limit_memory([container], Cluster())
+        spec.differs(
+            f"it reserves {round(container.memory_mb)} MiB and is limited to that, because its namespace has a quota, "
             "belongs to a team or cannot be read; set resources.limits.memory"
         )
     for resources in (requests, limits):

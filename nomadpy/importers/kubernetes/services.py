@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 
+from nomadpy.importers.kubernetes.identity import name_stem
 from nomadpy.importers.kubernetes.objects import name_of, quantity, selects, share
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.model import Endpoint, Scaling, Workload, slug
@@ -88,7 +89,9 @@ def add_service(service: Field, targets: Targets) -> None:
             )
             endpoint.hosts, endpoint.original = hosts, name
             if governs.value == name:
-                endpoint.members = [f"{workload.id}-{{}}.{governs.text()}{end}" for end in domains]
+                endpoint.members = [
+                    f"{name_stem(workload.origin)}-{{}}.{name}{end}" for end in domains
+                ]
         pod.group.endpoints += endpoints
 
 
@@ -134,7 +137,7 @@ def _endpoint(spec: Field, port: Field, pod: Pod) -> Endpoint:
     endpoint = Endpoint("", pod.port(target), port["port"].port(), port_name=port["name"].text())
     endpoint.udp = port["protocol"].choice({"TCP": False, "UDP": True}, False)
     if endpoint.udp and not pod.in_cluster_network:
-        port.differs("pods must use the published UDP port; they cannot reach it by name")
+        port.blocks("outside the cluster network, pods cannot reach a UDP port by name")
     kind = spec["type"].choice(_TYPES, "ClusterIP")
     if kind == "NodePort" and port["nodePort"].port():
         endpoint.published = port["nodePort"].port()

@@ -15,6 +15,7 @@ from nomadpy.importers.kubernetes.bookkeeping import (
 from nomadpy.importers.kubernetes.claims import read_claim
 from nomadpy.importers.kubernetes.helm_hooks import due_workloads, order_hooks
 from nomadpy.importers.kubernetes.http_routes import add_http_route
+from nomadpy.importers.kubernetes.identity import add_identity
 from nomadpy.importers.kubernetes.ingress import add_ingress
 from nomadpy.importers.kubernetes.network import join_network
 from nomadpy.importers.kubernetes.network_policies import add_network_policies
@@ -36,14 +37,19 @@ from nomadpy.importers.target import Destination
 REASONS = {
     "annotations labels": "only pod labels are imported, as group metadata",
     "imagePullSecrets": "add an auth block to the task or the docker plugin",
-    "storageClassName volumeName": "the volume is a directory on one node; for CSI, import the StorageClass or PersistentVolume too",
+    "volumeName": "the volume is an empty directory on one node; for CSI, import the PersistentVolume too",
     "hostPID hostIPC": "containers cannot use the host's processes or IPC; set pid_mode or ipc_mode in the task",
+    "restartPolicy restartPolicyRules": "a container that keeps running restarts by its pod's policy",
     "sysctls": "kernel parameters keep their defaults",
     "runAsGroup": "it applies only together with runAsUser",
     "mountPropagation": "later mounts on the host or in the container are not propagated",
     "podAffinity": "put tasks that must run together in the same group",
     "clusterIP clusterIPs loadBalancerIP": "services have names and ports but no dedicated IP addresses",
     "startingDeadlineSeconds": "a missed launch runs once",
+}
+HARMLESS = {
+    "storageClassName": "the volume is a directory on one node; for CSI, import the StorageClass too",
+    "metadata.finalizers metadata.ownerReferences": "only Kubernetes' own controllers use it",
 }
 _REFERRING = {
     "Service": add_service,
@@ -97,7 +103,7 @@ def read(inputs: Inputs) -> list[Workload]:
         pod.group.close_unpublished_ports()
     for manifest in objects.of_kind("Namespace"):
         if all(pod.namespace != name_of(manifest) for _, pod in workloads):
-            manifest.skip("no pod in the imported files belongs to it")
+            manifest.omit("no pod in the imported files belongs to it")
     account_for_service_accounts(objects)
     for document in objects.used():
         account_for_metadata(document["metadata"])
@@ -146,7 +152,7 @@ def _workload(
     # The selector only repeats the template's labels.
     owner.ignore("selector")
     labels = template["metadata"]["labels"].mapping()
-    group = Group(name, meta=document["metadata"]["labels"].mapping() | labels)
+    group = Group(name, meta=dict(labels))
     pod = Pod(
         objects, objects.namespace(document), template["spec"], group, labels, template["metadata"]
     )
@@ -154,11 +160,13 @@ def _workload(
     pod.destination = destination
     workload = Workload(name, document, [group], namespace=pod.namespace)
     pod.spec.accept(restartPolicy="Always")
+    is_indexed = owner["completionMode"].choice({"Indexed": True, "NonIndexed": False}, False)
+    add_identity(pod, document, is_indexed=is_indexed)
     _KINDS[kind](spec, workload, pod)
     read_pod(pod)
     account_for_pod(pod, spec, owner)
     account_for_api_access(pod)
-    if owner["completionMode"].choice({"Indexed": True, "NonIndexed": False}, False):
+    if is_indexed:
         for container in group.containers:
             container.env["JOB_COMPLETION_INDEX"] = reference("NOMAD_ALLOC_INDEX")
     return workload, pod
@@ -185,7 +193,7 @@ def _deployment(spec: Field, _: Workload, pod: Pod) -> None:
 
 def _stateful_set(spec: Field, workload: Workload, pod: Pod) -> None:
     pod.group.count = spec["replicas"].integer(1)
-    pod.name = pod.group.hostname = f"{workload.id}-{reference('NOMAD_ALLOC_INDEX')}"
+    pod.group.hostname = pod.hostname
     _rolling(spec, pod.group)
     pod.instance_metadata = {
         "statefulset.kubernetes.io/pod-name": pod.name,
@@ -247,7 +255,7 @@ def _job(spec: Field, workload: Workload, pod: Pod) -> None:
     if spec["suspend"].flag():
         spec["suspend"].differs("the job has a count of 0")
         group.count = 0
-    pod.instance_metadata = {
+    pod.instance_metadata |= {
         "batch.kubernetes.io/job-completion-index": reference("NOMAD_ALLOC_INDEX")
     }
     _set_deadline(group, spec, pod.spec)
@@ -260,8 +268,6 @@ def _job(spec: Field, workload: Workload, pod: Pod) -> None:
 def _set_deadline(group: Group, *specs: Field) -> None:
     deadlines = [spec["activeDeadlineSeconds"] for spec in specs]
     group.longest_s = min(filter(None, (field.integer() for field in deadlines)), default=0)
-    for deadline in deadlines:
-        deadline.differs("an allocation that is stopped at the deadline counts as complete")
 
 
 def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
@@ -269,7 +275,7 @@ def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
     policy = spec["concurrencyPolicy"]
     overlap = policy.choice({"Allow": True, "Forbid": False, "Replace": False}, True)
     if policy.text().lower() == "replace":
-        policy.differs("the running launch continues, and the new launch is skipped")
+        policy.blocks("the running launch continues, and the new launch is skipped; use Forbid")
     schedule, zone = spec["schedule"].required(), spec["timeZone"].text()
     if schedule.startswith(("CRON_TZ=", "TZ=")):
         zone, _, schedule = schedule.partition("=")[2].partition(" ")
@@ -277,7 +283,6 @@ def _cron_job(spec: Field, workload: Workload, pod: Pod) -> None:
 
 
 def _pod(spec: Field, workload: Workload, pod: Pod) -> None:
-    pod.name = name_of(workload.origin)
     policies = {"Always": None, "OnFailure": Restart(), "Never": Restart(0)}
     if restart := spec["restartPolicy"].choice(policies, None):
         workload.type, pod.group.restart = "batch", restart

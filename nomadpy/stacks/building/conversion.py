@@ -29,7 +29,7 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.stacks.variables import record_path, variables_path
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.printable import each_line, one_line
+from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import gpus, local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.identity import check_identity
@@ -90,7 +90,7 @@ class ComposeConversion:
         return self._convert(provide)
 
     def check(self, draft: Stack, whole: Stack | None = None) -> None:
-        """Reject a draft of another project, or one whose services lack inputs or whose new mounts lack options."""
+        """Reject a draft of another project, or one whose services lack inputs."""
         self.identity = check_identity(self._client, self._sources, self.state, whole or draft)
         _storage_of(draft).project = self.identity
         storage, tasks = (
@@ -101,13 +101,6 @@ class ComposeConversion:
         self._moving_in.check(storage)
         self._warn_of_overrides(storage, tasks)
         warn_of_missing_dnsrr(self._client, draft)
-        options = dict.fromkeys(
-            f"  {option}" for task in sorted(tasks) for option in storage.unsupported.get(task, ())
-        )
-        if options and not self._sources.ignore_mount_options:
-            head = "No changes were made, because new mounts have unsupported options, and would behave differently:"
-            tail = "For a network share other than plain NFS, use an external volume. To mount them without these options, add -ignore-mount-options."
-            raise CliError(each_line([head, *options, tail]))
 
     def _warn_of_overrides(self, storage: StackStorage, tasks: set[str]) -> None:
         """A pipeline's old copy of a password must not silently replace a rotated one."""

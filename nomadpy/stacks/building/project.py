@@ -41,7 +41,7 @@ from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.pins import deployed_pins
 from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.building.recreation import mark_recreated
-from nomadpy.stacks.building.sources import Sources, report_findings
+from nomadpy.stacks.building.sources import Sources, report_findings, require_accepted
 from nomadpy.stacks.cluster import check_nodes, describe
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.job_files import stack_job
@@ -161,6 +161,8 @@ def _build_compose(
         report = [
             finding for finding in report if finding.key not in known and finding.kind == NOT_TAKEN
         ]
+    else:
+        report = require_accepted(report, sources, is_compose=True)
     report_findings(
         report,
         client.warn,
@@ -196,6 +198,7 @@ def _build_compose(
 def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _Built:
     """Like `_build_compose`, for job files."""
     options = {
+        "accept": sources.accept,
         "env-file": sources.env_files,
         "profile": sources.profiles,
         "pull": sources.pull,

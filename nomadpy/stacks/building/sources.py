@@ -3,15 +3,27 @@
 from __future__ import annotations
 
 import functools
+import json
 import os
+import re
+import shlex
 import sys
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.importers.compose.project import ACCEPT
 from nomadpy.importers.compose.variables import read_env
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs, Sandbox
-from nomadpy.importers.report import Finding, by_severity, condensed, findings
+from nomadpy.importers.report import (
+    ACCEPTED,
+    NOT_TAKEN,
+    Finding,
+    accepting,
+    by_severity,
+    condensed,
+    findings,
+)
 from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.local.hcl_job import Variables
@@ -20,6 +32,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line
 
 MAX_COPIED_ENTRIES = 100
+_MOUNT_OPTION = re.compile(r"^volumes\.|\.volumes\[")
 _IGNORED_EDITS = ("its local changes", "the stack's value")
 """These findings explain why an edit has no effect, so they are always shown."""
 
@@ -45,6 +58,8 @@ class Sources:
     """With `copy_volumes`, HOST[:PROJECT] or `local`."""
     map_host_dirs: bool = False
     strict: bool = False
+    accept: Sequence[str] = ()
+    """The names of the findings that must not stop the deployment."""
     prune: bool = False
     attach_builds: bool = False
     build_host: str = ""
@@ -71,6 +86,14 @@ class Sources:
     def is_redeployment(self) -> bool:
         """Whether the files are those of a running release."""
         return bool(self.saved and self.saved.job_digests)
+
+    def accepting(self, report: list[Finding]) -> list[Finding]:
+        """Mark the findings that the options accept."""
+        names = set(self.accept)
+        if self.ignore_mount_options:
+            lost = (row for row in report if row.kind == NOT_TAKEN)
+            names.update(row.name for row in lost if _MOUNT_OPTION.search(row.path))
+        return accepting(report, names)
 
     @functools.cached_property
     def _load(self) -> Callable[[str], bytes]:
@@ -133,11 +156,33 @@ def report_findings(
         warn(each_line(map(str, rows)))
     if hidden := len(report) - len(shown):
         warn(f"Earlier findings that still apply: {hidden}. `up -dry-run` lists them.")
-    if strict and any(entry.fails_strict for entry in report):
+    if strict and any(entry.stops for entry in report):
         raise CliError(
             "No changes were made because some fields cannot be converted. "
             'Resolve the lines marked "blocker" or "not imported", or omit -strict.'
         )
+
+
+def require_accepted(report: list[Finding], sources: Sources, *, is_compose: bool) -> list[Finding]:
+    """Return the report of a deployment. Raises CliError if it has a finding that stops it and is not accepted."""
+    in_files = [row.name for row in report if row.kind == ACCEPTED]
+    report = sources.accepting(report)
+    stopping = by_severity(row for row in report if row.stops)
+    if not stopping:
+        return report
+    names = list(dict.fromkeys(row.name for row in stopping))
+    flags = shlex.join(word for name in names for word in ("-accept", name))
+    lines = ["No changes were made, because the deployment would not do what the files say:"]
+    lines += [f"  {row}" for row in stopping]
+    if is_compose:
+        listed = json.dumps(list(dict.fromkeys([*in_files, *names])), ensure_ascii=False)
+        lines += [
+            "Change these fields. To deploy them as described, set this top-level key in the Compose file:",
+            f"  {ACCEPT}: {listed}",
+        ]
+    else:
+        lines += ["Change these fields. To deploy them as described, add:", f"  {flags}"]
+    raise CliError(each_line(lines))
 
 
 def _load(path: str) -> bytes:

@@ -14,8 +14,10 @@ from nomadpy.api_client.routes.jobs import job_document, read_health
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
+from nomadpy.importers.jobs.stack import NO_MANUAL_RUNS_KEY
 from nomadpy.importers.model import slug
 from nomadpy.jobspec.validation.hazards import has_database_volume
+from nomadpy.jobspec.validation.writers import SHARING_HINT
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, is_converted
@@ -30,7 +32,6 @@ from nomadpy.stacks.operations.status import require_jobs
 from nomadpy.stacks.releases.monitoring import watch_job
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
 
-SHARING_HINT = "If a Compose volume can always have several writers, give it `x-nomadpy-shared: true` and run `nomadpy up`."
 _STOP_WAIT_NS = 120_000_000_000
 _LIVE = ("pending", "running", "unknown")
 _QUIET_NS = 5 * 10**9
@@ -113,12 +114,17 @@ def plan_one_off(
 ) -> Row:
     """Return the job for a one-off command, unless it would be a second writer without consent."""
     job, group = view(Job, service.job), view(TaskGroup, service.group)
+    if NO_MANUAL_RUNS_KEY in (group.meta or {}):
+        raise CliError(
+            f'Job "{group.name}" has `triggers.manual: false`. To run it by hand, remove that and deploy it again.'
+        )
     listed = find(client, f"/v1/job/{escaped(job.id)}/allocations", job.namespace) or ()
     allocs = [row for row in listed if row["TaskGroup"] == group.name]
     planned = one_off_job(service, overrides, SystemEntropy().uuid()[:8], allocs)
     if not (overrides.read_only or share_volumes) and (mounts := exclusive_mounts(service)):
         _check_no_writer(client, job, group, mounts, views(AllocationListStub, allocs))
-    if job.periodic and job.periodic.prohibit_overlap and not overrides.command:
+    is_exclusive = job.periodic and (job.periodic.prohibit_overlap or job.periodic.max_running == 1)
+    if is_exclusive and not overrides.command:
         stubs = views(JobListStub, listed_jobs(client, job.namespace))
         if any(stub.parent_id == job.id and stub.status != "dead" for stub in stubs):
             raise CliError("An earlier run has not finished. To run next to it, specify a command.")

@@ -9,6 +9,9 @@ converted:
   - hostAliases: [{ip: 192.0.2.1, hostnames: [a]}]
   - dnsConfig: {searches: [example.org], options: [{name: ndots, value: "2"}]}
   - initContainers: [{name: i, image: i, restartPolicy: Always}]
+  - initContainers: [{name: i, image: i, restartPolicy: Never}]
+  - {restartPolicy: Never, activeDeadlineSeconds: 9}
+  - resources: {requests: {memory: 64Mi}, limits: {memory: 512Mi}}
   - container: {ports: [{name: p, containerPort: 81, hostPort: 82}]}
   - container: {resources: {requests: {cpu: 1}, limits: {memory: 1Gi}}}
   - container:
@@ -78,14 +81,14 @@ converted:
 differs:
   - {priority: 5, priorityClassName: high, preemptionPolicy: Never, overhead: {cpu: 1}, dnsPolicy: Default}
   - {readinessGates: [{conditionType: a}], tolerations: [{operator: Exists}], shareProcessNamespace: true}
-  - {restartPolicy: Never, activeDeadlineSeconds: 9}
+  - resources: {limits: {cpu: 1}}
   - hostNetwork: true
   - container: {terminationMessagePath: /m, terminationMessagePolicy: FallbackToLogsOnError, resizePolicy: [{resourceName: cpu}]}
   - container: {ports: [{containerPort: 81, hostPort: 82, hostIP: 127.0.0.1}]}
   - container: {livenessProbe: {exec: {command: [a]}, terminationGracePeriodSeconds: 3}}
   - container: {lifecycle: {preStop: {tcpSocket: {port: 1}}, postStart: {sleep: {seconds: 1}}}}
-  - container: {securityContext: {privileged: true, runAsNonRoot: true, windowsOptions: {hostProcess: true}}}
-  - securityContext: {runAsNonRoot: true, windowsOptions: {hostProcess: true}}
+  - container: {securityContext: {privileged: true, windowsOptions: {hostProcess: true}}}
+  - securityContext: {windowsOptions: {hostProcess: true}}
   - container: {envFrom: [{configMapRef: {name: absent, optional: true}}, {secretRef: {name: absent, optional: true}}]}
   - affinity:
       podAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1}]}
@@ -120,10 +123,12 @@ differs:
 # Every field is reported in a way that fails -strict, or changes the job.
 strict:
   - {hostPID: true, hostIPC: true, hostUsers: false, setHostnameAsFQDN: true, runtimeClassName: a, schedulerName: a}
-  - {imagePullSecrets: [{name: s}], resources: {limits: {cpu: 1}}, resourceClaims: [{name: a}], schedulingGates: [{name: a}]}
+  - {imagePullSecrets: [{name: s}], resources: {claims: [{name: a}]}, resourceClaims: [{name: a}], schedulingGates: [{name: a}]}
   - {ephemeralContainers: [{name: a}], os: {name: windows}, activeDeadlineSeconds: 9}
   - {dnsPolicy: None, dnsConfig: {nameservers: [192.0.2.1]}}
   - {hostNetwork: true, dnsPolicy: ClusterFirstWithHostNet}
+  - securityContext: {runAsNonRoot: true}
+  - container: {securityContext: {runAsNonRoot: true}}
   - serviceAccountName: reader
   - serviceAccount: reader
   - {serviceAccountName: quiet, automountServiceAccountToken: true}

@@ -95,9 +95,6 @@ def expand_paths(project: Project, service: Field, entry: Field, mount: Mount) -
         entry.skip("a path that differs between tasks must be absolute; or use a named volume")
         source = None
     if source is None or target is None:
-        # Replicas would share a directory, or write outside their volume.
-        problem = f"{entry.place}: {entry.path}: a template"
-        project.storage.unsupported.setdefault(task, []).append(problem)
         return mount
     return mount._replace(source=source, target=target)
 
