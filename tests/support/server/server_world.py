@@ -36,6 +36,7 @@ from nomadpy.rpc.methods import jobs, nodes
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.server.workloads.health.recorder import HealthRecorder
 from nomadpy.simulator.cluster import SimCluster, SimServer, make_node
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -260,7 +261,7 @@ class World:
 
     async def health_recorded(self) -> None:
         """Wait until the leader has written the job health entries that follow earlier changes."""
-        await self.leader.server.duties.health_recorder.flush()
+        await self.leader.server.duties.of(HealthRecorder).flush()
 
     async def evaluated(self, eval_id: str) -> Evaluation:
         """Wait until an evaluation is done and return it."""

@@ -30,7 +30,7 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
     UnreachableError,
 )
-from nomadpy.server.access.keyring.key_rotation import unused_keys
+from nomadpy.server.access.keyring.key_rotation import KeyRotation, unused_keys
 from nomadpy.simulator.loop import SimClock
 from tests.support.server import server_world
 from tests.support.server.server_world import FakeNode, World, body, job, running
@@ -348,7 +348,7 @@ async def test_agent_is_told_to_retry_before_the_first_root_key_exists() -> None
         raise UnreachableError("no key today")
 
     def broken(server: Any) -> None:
-        server.process.server.duties.keys._make_root_key = never
+        server.process.server.duties.of(KeyRotation)._make_root_key = never
 
     async with running(form=False) as world:
         world.cluster.wire = broken

@@ -64,7 +64,7 @@ async def test_concurrent_plans_do_not_exceed_a_quota() -> None:
             plan = schedule(evaluation, world.state, now_ns=1, entropy=world.entropy).plan
             assert plan is not None
             plans.append(plan)
-        applier = world.leader.server.duties.applier
+        applier = world.leader.server.applier
         first, second = await asyncio.gather(*(applier.submit(plan) for plan in plans))
         assert (first.complete, second.complete) == (True, False)
         assert second.refresh_index >= first.index

@@ -23,7 +23,9 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     UnreachableError,
 )
+from nomadpy.server.access.keyring.key_rotation import KeyRotation
 from nomadpy.server.access.variables.endpoints import path_error
+from nomadpy.server.access.variables.locks import VariableLocks
 from tests.support import waiting
 from tests.support.server.server_world import World, running
 
@@ -105,7 +107,7 @@ async def test_a_write_to_a_new_cluster_waits_for_its_first_key() -> None:
     seconds = 3.0
 
     def slow(server: Any) -> None:
-        keys = server.process.server.duties.keys
+        keys = server.process.server.duties.of(KeyRotation)
         make = keys._make_root_key
 
         async def delayed_key() -> RootKey:
@@ -129,7 +131,7 @@ async def test_a_write_does_not_wait_forever_for_a_key() -> None:
         raise UnreachableError("no key today")
 
     def broken(server: Any) -> None:
-        server.process.server.duties.keys._make_root_key = never
+        server.process.server.duties.of(KeyRotation)._make_root_key = never
 
     async with running(form=False) as world:
         world.cluster.wire = broken
@@ -463,7 +465,7 @@ async def test_many_locks_expire_independently() -> None:
             await Client(world, f"p{number}").lock(ttl_s=10 + number % 4, delay_s=1)
         await world.until(lambda: not world.state.locked_variables(), seconds=20)
         assert 13.5 < loop.time() - started < 16
-        assert len(world.leader.server.duties.locks) == 0
+        assert len(world.leader.server.duties.of(VariableLocks)) == 0
 
 
 async def test_new_leader_resets_every_lock_ttl() -> None:
@@ -729,7 +731,7 @@ def _with_file(world: World, key: bytes | None) -> None:
     """Load a file key into every server, as a restart would."""
     for server in world.servers:
         assert server.process is not None
-        ring = server.process.server.duties.keys._keyring
+        ring = server.process.server.duties.of(KeyRotation)._keyring
         ring.__init__(key)  # type: ignore[misc]
 
 
@@ -739,7 +741,7 @@ async def test_adding_a_key_file_removes_every_key_from_the_state() -> None:
         await Client(world).do("set", items={"a": "b"})
         await world.write(keyring.ROTATE)
         _with_file(world, kek)
-        world.leader.server.duties.keys.look_again()
+        world.leader.server.duties.of(KeyRotation).look_again()
         await world.until(
             lambda: all(k.wrapped and k.wrapped.provider == "file" for k in world.state.root_keys())
         )

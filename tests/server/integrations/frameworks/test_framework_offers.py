@@ -197,7 +197,7 @@ async def test_the_plan_applier_rejects_a_plan_that_is_older_than_a_reservation(
             world.state.eval(registered["EvalID"]), world.state, now_ns=0, entropy=world.entropy
         ).plan
         await role(world, "db", reservations=[Reservation(node_id=node.id, resources=SMALL)])
-        assert (await world.leader.server.duties.applier.submit(plan)).rejected_nodes == [node.id]
+        assert (await world.leader.server.applier.submit(plan)).rejected_nodes == [node.id]
 
 
 async def test_a_role_is_open_only_to_the_namespaces_that_it_names() -> None:

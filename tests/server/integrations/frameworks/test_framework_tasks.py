@@ -23,6 +23,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from tests.support.server.acl_world import managed
 from tests.support.server.framework_world import MOCK, Scheduler, subscribed
 from tests.support.server.server_world import SECOND, running
@@ -46,7 +47,7 @@ async def test_an_update_outlives_leader_framework_and_allocation_until_it_is_ac
         framework.die()
         await node.obey()
         await node.report(world.state.alloc(launched[0]["AllocID"]), status="complete")
-        await world.leader.server.duties.garbage.sweep(force=True)
+        await world.leader.server.duties.of(Garbage).sweep(force=True)
         assert len(node.allocs()) == len(list(world.state.jobs())) == 1
         await world.leading.crash(power=True)
         await world.has_leader()

@@ -11,6 +11,7 @@ from nomadpy.rpc.methods import backups, jobs, nodes
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.leader import clock_watch
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from nomadpy.state.schema import ACL_TOKENS
 from tests.server.applications.backups.test_backup_policy import statuses
 from tests.support.server.backup_policy import SimulatedBucket, enable
@@ -108,7 +109,7 @@ async def test_a_clock_that_is_briefly_ahead_or_behind_costs_no_token_or_stopped
         token = await add_token(world)
         for skew_ns in (2 * YEAR, 0, YEAR):
             await set_clock(world, skew_ns)
-            await world.leader.server.duties.garbage.sweep(force=False)
+            await world.leader.server.duties.of(Garbage).sweep(force=False)
         assert world.state.rows(ACL_TOKENS).get("a") == token
         assert world.state.job("default", "web")
 

@@ -20,6 +20,8 @@ from nomadpy.server import core_server
 from nomadpy.server.access.keyring import key_rotation
 from nomadpy.server.kernel.reads import scaling_index
 from nomadpy.server.kernel.reads.listing import STEP, Listing
+from nomadpy.server.scaling.autoscaling.autoscaler import Autoscaler
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from nomadpy.server.workloads.jobs.writes import JobWrites
 from nomadpy.state.engine.ordered import SortedKeys, Span
 from nomadpy.state.engine.table import Table
@@ -89,7 +91,7 @@ async def test_a_new_leader_looks_for_unfinished_purges_in_steps(
     async with running() as world:
         await finished_dispatches(world)
         reads.clear()
-        steps = world.leader.server.duties.garbage._resume_purges().__await__()
+        steps = world.leader.server.duties.of(Garbage)._resume_purges().__await__()
         assert [reads["jobs"] for _ in steps] == [SMALL_COUNT, LARGE_COUNT]
         assert reads["evals"] == 0
 
@@ -172,7 +174,7 @@ async def test_new_leader_loads_scaling_policies_in_steps(
     async with running() as world:
         await asyncio.gather(*(world.register(scaled(f"j{n}")) for n in range(5)))
         await world.settled()
-        duty = world.leader.server.duties.autoscaler
+        duty = world.leader.server.duties.find(Autoscaler)
         reads.clear()
         duty.restore(world.state)
         assert [reads["jobs"] for _ in duty._follow_restored().__await__()] == [2, 4]

@@ -19,6 +19,7 @@ from nomadpy.runtime.errors import ProviderError
 from nomadpy.server.kernel.settings import ApmSettings, AutoscalerSettings
 from nomadpy.server.kernel.web import WebReply
 from nomadpy.server.scaling.autoscaling import autoscaler as autoscaler_module
+from nomadpy.server.scaling.autoscaling.autoscaler import Autoscaler
 from tests.server.access.access_control.test_access_control import ROOT, controlled
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, rolling, running
 
@@ -243,7 +244,7 @@ async def test_failing_source_changes_nothing_and_is_reported_once(
     apm = ApmSettings(driver="prometheus", address="http://metrics:9090/", headers={"X-Org": "me"})
     settings = AutoscalerSettings(apm={"prom": apm})
     async with running(autoscaler=settings) as world:
-        autoscaler = world.leader.server.duties.autoscaler
+        autoscaler = world.leader.server.duties.find(Autoscaler)
         assert autoscaler is not None
         autoscaler._sources["prom"]._web = metrics  # type: ignore[attr-defined]
         await world.node()

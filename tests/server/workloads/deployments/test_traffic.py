@@ -9,6 +9,7 @@ from nomadpy.rpc.methods import scaling
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.workloads.deployments import traffic
 from nomadpy.server.workloads.deployments.traffic import Traffic
+from nomadpy.server.workloads.deployments.watcher import DeploymentWatcher
 from tests.support.server.server_world import running
 
 WEB = ("default", "web")
@@ -76,7 +77,7 @@ async def test_node_reports_its_own_traffic_through_any_server() -> None:
         )
         await world.call(scaling.REPORT_TRAFFIC, report, at=world.followers[0])
         now_s = world.leader.server.core.clock.monotonic()
-        total = world.leader.server.duties.traffic.total(WEB, now_s=now_s)
+        total = world.leader.server.duties.of(DeploymentWatcher).traffic.total(WEB, now_s=now_s)
         assert total == make_traffic("web", 2.0, 1)
         other = TrafficReport(node_id=node.id, secret_id="other", services=report.services)
         with pytest.raises(PermissionDeniedError):

@@ -11,7 +11,7 @@ from tests.support.server.server_world import job, running
 async def test_a_reschedule_is_reported_for_a_minute_after_it_ran():
     async with running() as world:
         registry = world.leader.server.core.metrics
-        gauges = BrokerGauges(registry, world.leader.server.duties.broker)
+        gauges = BrokerGauges(registry, world.leader.server.queue.broker)
         node = await world.node()
         groups = [{"Name": "g", "Tasks": job("j")["TaskGroups"][0]["Tasks"]}]
         await world.register({"ID": "j", "Type": "batch", "TaskGroups": groups})

@@ -37,7 +37,7 @@ async def test_deleted_evaluations_are_not_scheduled_after_resume() -> None:
         await world.evaluated(kept)
         await world.settled()
         assert [a.job_id for a in node.wanted()] == ["kept"]
-        assert world.leader.server.duties.broker.stats().ready == 0
+        assert world.leader.server.queue.broker.stats().ready == 0
 
 
 async def test_deletion_requires_a_paused_broker() -> None:
@@ -53,7 +53,7 @@ async def test_deleted_evaluation_is_no_longer_blocked() -> None:
         await pause(world)
         await delete(world, blocked)
         await pause(world, paused=False)
-        assert len(world.leader.server.duties.blocked) == 0
+        assert len(world.leader.server.queue.blocked) == 0
         node = await world.node()
         await world.settled()
         assert node.wanted() == []

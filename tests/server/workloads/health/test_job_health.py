@@ -16,6 +16,7 @@ from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.calls import JobDeregister, JobDispatch
 from nomadpy.models.jobs.health import HealthChange
 from nomadpy.rpc.methods import jobs
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from nomadpy.server.workloads.health import cache
 from nomadpy.state import schema
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, rolling, running
@@ -177,7 +178,7 @@ async def test_the_last_run_outlives_garbage_collection_and_its_leader(failed: b
         for result in (not failed, failed):
             response = body(await world.call(jobs.DISPATCH, JobDispatch(job_id="etl")))
             await finish(world, node, failed=result)
-        await world.leader.server.duties.garbage.sweep(force=True)
+        await world.leader.server.duties.of(Garbage).sweep(force=True)
         assert [job.id for job in world.state.jobs(None)] == ["etl"]
         old = world.leader
         await world.leading.crash(power=True)
@@ -293,7 +294,7 @@ async def test_an_outdated_record_that_commits_late_is_corrected():
 
 
 async def disconnect(world: World, node: FakeNode) -> None:
-    world.leader.server.duties.heartbeats._set(node.id, 0.0)
+    world.leader.server.heartbeats._set(node.id, 0.0)
     await world.until(lambda: node.wanted()[0].client_status == "unknown")
     await world.settled()
 

@@ -8,6 +8,7 @@ from nomadpy.models.allocations.allocation import alloc_index
 from nomadpy.models.calls import JobDeregister, JobDispatch
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import ConflictError, DefiniteError
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from tests.support.server.run_world import batch, finish, live, placed, retry, submit, work
 from tests.support.server.server_world import SECOND, body, running
 
@@ -144,7 +145,7 @@ async def test_a_retry_runs_only_the_failed_indexes_even_after_garbage_collectio
         run = await submit(world, count=4, meta={"n": "7"}, payload=b"data")
         first = await finish(node, run, 0, 1, 0, 2)
         assert first["FailedIndexes"] == {"group": [1, 3]}
-        await world.leader.server.duties.garbage.sweep(force=True)
+        await world.leader.server.duties.of(Garbage).sweep(force=True)
         second = await retry(world, first, key="k")
         assert (await retry(world, first, key="k"))["ID"] == second["ID"]
         with pytest.raises(ConflictError, match=second["ID"]):

@@ -8,6 +8,7 @@ from nomadpy.models.calls import JobDeregister, JobDispatch, JobEvaluate, Write
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
+from nomadpy.server.workloads.garbage_collection.collector import Garbage
 from nomadpy.state.schema import RUNS
 from nomadpy.state.tables import run_limits
 from tests.support.server.alert_world import advance_clocks
@@ -53,7 +54,7 @@ async def test_a_result_and_its_key_outlive_a_stop_garbage_collection_and_the_le
         await world.settled()
         await world.call(jobs.DEREGISTER, JobDeregister(job_id=result["RunJobID"]))
         await world.settled()
-        await world.leader.server.duties.garbage.sweep(force=True)
+        await world.leader.server.duties.of(Garbage).sweep(force=True)
         assert not node.allocs()
         before = world.leader
         await world.leading.crash(power=True)

@@ -218,7 +218,7 @@ async def test_only_the_leader_plans_while_frameworks_want_offers(
 
 async def test_followers_see_the_last_plan_of_a_job_when_the_leader_plans_nothing() -> None:
     async with planning_cluster() as world:
-        world.leader.server.duties.workers.configure(on=False, types=[])
+        world.leader.server.workers.configure(on=False, types=[])
         for count in range(1, 9):
             await world.register(job(count=count))
         await placed_once(world)
@@ -230,7 +230,7 @@ async def test_capacity_that_was_assumed_for_a_rejected_plan_wakes_the_rest_of_i
 ) -> None:
     async with running() as world:
         node = await world.node()
-        applier = world.leader.server.duties.applier
+        applier = world.leader.server.applier
         submit = applier.submit
 
         async def reject_large(plan: Plan) -> PlanOutcome:

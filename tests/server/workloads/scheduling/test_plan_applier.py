@@ -38,7 +38,7 @@ def plan_of(world: World, eval_id: str) -> Plan:
 
 
 async def submit(world: World, *plans: Plan) -> list[PlanOutcome]:
-    applier = world.leader.server.duties.applier
+    applier = world.leader.server.applier
     return list(await asyncio.gather(*(applier.submit(plan) for plan in plans)))
 
 
@@ -265,7 +265,7 @@ async def test_losing_quorum_fails_the_current_and_queued_plans() -> None:
         old = world.leading
         world.cluster.network.partition([old.name], [s.name for s in world.servers if s is not old])
         assert old.process is not None
-        applier = old.process.server.duties.applier
+        applier = old.process.server.applier
         results = await asyncio.gather(
             *(applier.submit(plan) for plan in plans), return_exceptions=True
         )

@@ -55,7 +55,7 @@ async def test_a_bad_node_is_marked_with_an_event() -> None:
                 job=JobRef(namespace="default", job_id="web", version=0),
                 placements=clones,
             )
-            outcome = await world.leader.server.duties.applier.submit(plan)
+            outcome = await world.leader.server.applier.submit(plan)
             assert outcome.rejected_nodes == [node.id]
         stored_node = world.state.node(node.id)
         assert stored_node is not None

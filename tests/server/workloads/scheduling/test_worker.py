@@ -39,7 +39,7 @@ async def test_exhausted_evaluation_fails_and_creates_a_blocked_one(
 ) -> None:
     async with running() as world:
         node = await world.node()
-        applier = world.leader.server.duties.applier
+        applier = world.leader.server.applier
         rejected: list[Plan] = []
 
         async def refuse(plan: Plan) -> PlanOutcome:
@@ -67,7 +67,7 @@ async def test_exhausted_evaluation_fails_and_creates_a_blocked_one(
 async def test_partial_commit_resets_the_attempts() -> None:
     async with running() as world:
         nodes = [await world.node(f"n{number}") for number in range(9)]
-        applier = world.leader.server.duties.applier
+        applier = world.leader.server.applier
         submit = applier.submit
         sizes: list[int] = []
 
@@ -148,8 +148,8 @@ async def test_plan_with_a_lost_response_is_not_applied_twice() -> None:
         await asyncio.sleep(10)
         assert lost == [response["EvalID"]]
         assert len(node.allocs()) == 3
-        assert world.leader.server.duties.broker.stats().unacked == 0
-        assert world.leader.server.duties.broker.stats().delayed == 0
+        assert world.leader.server.queue.broker.stats().unacked == 0
+        assert world.leader.server.queue.broker.stats().delayed == 0
 
 
 async def test_paused_broker_delivers_nothing_until_resumed() -> None:
