@@ -1,6 +1,6 @@
 """Keep the data of volumes that the servers no longer assign to this node.
 
-A copy is never offered to jobs, and only an operator deletes it, unless it is that of a deleted volume. It has its own ID,
+A copy is never offered to jobs, and only an operator deletes it, unless it is that of a deleted or overwritten volume. It has its own ID,
 so that the volume can return to this node.
 """
 
@@ -19,7 +19,12 @@ from msgspec.structs import replace
 
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
 from nomadpy.agent.volumes.host_volume_plugins import MKDIR
-from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
+from nomadpy.models.nodes.volume_backup import (
+    COPY_ATTRIBUTE,
+    EXPIRING_REASONS,
+    OVERWRITTEN,
+    VolumeCopy,
+)
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock, SystemClock
 from nomadpy.runtime.descriptors import open_fd
@@ -75,7 +80,10 @@ class VolumeCopies:
     def has_copy_of(self, volume_id: str) -> bool:
         """Whether this volume was set aside here."""
         copies = (record.copy for record in self.records.values())
-        return any(copy is not None and copy.volume_id == volume_id for copy in copies)
+        return any(
+            copy is not None and copy.volume_id == volume_id and copy.reason != OVERWRITTEN
+            for copy in copies
+        )
 
     def conflict(self, name: str, plugin_id: str) -> str:
         """Return the ID of a copy that an external plugin could mistake for a new volume, or ""."""
@@ -92,7 +100,9 @@ class VolumeCopies:
     def expired(self) -> list[str]:
         """Return the IDs of the copies that are due to be erased."""
         counts, expired = Counter[str](), []
-        for copy in self.deleted():
+        copies = (record.copy for record in self.records.values())
+        expiring = (copy for copy in copies if copy and copy.reason in EXPIRING_REASONS)
+        for copy in sorted(expiring, key=lambda copy: -copy.time):
             disk = shutil.disk_usage(os.path.dirname(self.records[copy.id].path))
             keep_s = (
                 KEEP_DELETED_S if disk.free > _FULL_DISK_FREE * disk.total else _KEEP_ON_FULL_DISK_S
@@ -140,10 +150,14 @@ class VolumeCopies:
         )
         record = replace(record, copy=copy)
         await self._state.put_volume(record)
-        self.records[copy.id] = record
-        self._added_s = {key: at_s for key, at_s in self._added_s.items() if key in self.records}
-        self._added_s[copy.id] = self._clock.monotonic()
+        self.remember(copy.id, record)
         log.warning("host volume set aside", name=record.name, copy_id=copy.id, reason=reason)
+
+    def remember(self, copy_id: str, record: VolumeRecord) -> None:
+        """Add a copy whose record has just been stored."""
+        self.records[copy_id] = record
+        self._added_s = {key: at_s for key, at_s in self._added_s.items() if key in self.records}
+        self._added_s[copy_id] = self._clock.monotonic()
 
     async def vacate(self, volume_id: str) -> None:
         """Rename the directory of a `mkdir` volume's copy, so that the volume's own path is free. Idempotent."""

@@ -57,6 +57,7 @@ def register(agent: CoreAgent, csi_mounts: NodeMounts) -> VolumeParts:
     points.tasks_at_start["volume-replicas"] = parts.replication.run
     points.restore_gates.append(volumes.until_restored)
     points.tasks_after_restore["volume-conflicts"] = parts.guard.run
+    points.tasks_after_restore["volume-copy-restores"] = parts.backups.run_copy_restores
     if agent.config.volume_backups:
         points.tasks_after_registration["volume-backups"] = parts.backups.run
     else:

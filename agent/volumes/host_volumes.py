@@ -432,8 +432,30 @@ class HostVolumes:
             copy=copy,
         )
         await self._state.put_volume(record)
-        self._copies.records[copy.id] = record
+        self._copies.remember(copy.id, record)
         self._changed()
+
+    async def drop_copy(self, copy_id: str) -> None:
+        """Delete a copy that `add_copy` has recorded. Raises NomadError and OSError."""
+        if record := self._copies.records.get(copy_id):
+            await self._delete_copy(copy_id, record)
+            self._changed()
+
+    def copies_of(self, volume: VolumeRecord) -> list[VolumeCopy]:
+        """Return the copies with a volume's name and namespace."""
+        return [
+            msgspec.structs.replace(record.copy, host_path=record.path)
+            for record in self._copies.records.values()
+            if record.copy and (record.namespace, record.name) == (volume.namespace, volume.name)
+        ]
+
+    def path_for_copy(self, copy_id: str) -> Path:
+        """Return the directory of a new copy. Raises InvalidRequestError."""
+        if self._volumes_dir is None:
+            raise InvalidRequestError(
+                "the node has nowhere to keep a copy; set client.host_volumes_dir"
+            )
+        return self._volumes_dir / copy_id
 
     async def _change_copy(self, _context: object, request: VolumeCopyRequest) -> Empty:
         """ClientHostVolume.Copy. Raises VolumeInUseError, VolumeNameTakenError and VolumePluginError."""
@@ -494,7 +516,7 @@ class HostVolumes:
                     None, VolumeCopyRequest(node_id="", id=copy_id, action="delete")
                 )
         except (NomadError, OSError) as error:
-            log.warning("failed to erase a deleted volume's data", error=str(error))
+            log.warning("failed to erase an expired volume copy", error=str(error))
 
     async def _set_aside(self, record: VolumeRecord, reason: str, time_ns: int) -> None:
         if (

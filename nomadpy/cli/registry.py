@@ -477,6 +477,7 @@ COMMANDS: dict[str, Entry] = {
     "volume claim list": Entry("volume", "claim_list", "List task group volume claims"),
     "volume copy delete": Entry("volume_recovery", "delete_copy", "Delete a set-aside copy"),
     "volume copy list": Entry("volume_recovery", "list_copies", "List set-aside volume copies"),
+    "volume copy restore": Entry("volume_backup", "restore_copy", "Bring back a set-aside copy"),
     "volume create": Entry("volume", "create", "Create a host volume or a CSI volume"),
     "volume delete": Entry("volume", "delete", "Delete a volume"),
     "volume deregister": Entry("csi_volume", "deregister", "Remove a CSI volume and keep its data"),

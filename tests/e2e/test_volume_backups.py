@@ -139,6 +139,28 @@ def writer(name, before):
     return job(name, group(task, Volumes={"v": request}))
 
 
+def test_the_files_that_a_restore_replaced_can_be_brought_back(cluster, tmp_path):
+    root = Path(create(cluster, tmp_path, "orders", 0)["HostPath"])
+    (root / "monday").write_text("1")
+    backup = nomadpy(cluster, "volume", "backup", "create", "orders").split()[-1]
+    monday = describe(root)
+    (root / "monday").write_text("2")
+    (root / "week").mkdir(0o750)
+    (root / "week/tuesday").symlink_to("/missing")
+    tuesday = describe(root)
+    printed = nomadpy(cluster, "volume", "backup", "restore", "orders", backup)
+    assert "volume copy restore" in printed
+    for before, after in ((monday, tuesday), (tuesday, monday)):
+        assert describe(root) == before
+        nomadpy(cluster, "volume", "copy", "restore", "orders")
+        assert describe(root) == after
+
+    def count():
+        return nomadpy(cluster, "volume", "copy", "list").count("overwritten")
+
+    until(lambda: count() >= 3, seconds=30, what="the copies to be listed")
+
+
 def test_a_volume_moves_with_its_job_although_the_target_agent_is_killed(cluster, tmp_path):
     api, volume = cluster.any_api, create(cluster, tmp_path, "db", 0)
     (first,) = cluster.run(writer("db", "echo before >>data/hooks"))

@@ -29,7 +29,12 @@ from nomadpy.models.calls.volume_backups import (
     VolumeTaskReply,
 )
 from nomadpy.models.cluster.backups import EarlierRepository
-from nomadpy.models.nodes.volume_backup import MAX_MANUAL, RESTIC_ATTRIBUTE, VolumeBackup
+from nomadpy.models.nodes.volume_backup import (
+    COPY_SOURCE,
+    MAX_MANUAL,
+    RESTIC_ATTRIBUTE,
+    VolumeBackup,
+)
 from nomadpy.models.nodes.volume_conflict import StoredCopy
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
@@ -86,6 +91,8 @@ class BackupTasks:
         self._slots = FairSlots(CONCURRENCY)
         self._group = asyncio.TaskGroup()
         self._ready = asyncio.Event()
+        self._copies_group = asyncio.TaskGroup()
+        self._copies_ready = asyncio.Event()
         volumes.before_delete = self._cancel
 
     def configure(
@@ -121,24 +128,33 @@ class BackupTasks:
             await asyncio.Event().wait()
         raise AssertionError
 
+    async def run_copy_restores(self) -> NoReturn:
+        """Own the restores from set-aside copies, which also run on a node without a repository."""
+        async with self._copies_group:
+            self._copies_ready.set()
+            await asyncio.Event().wait()
+        raise AssertionError
+
     async def run_task(self, _context: object, request: VolumeTask) -> VolumeTaskReply:
         """ClientHostVolume.Run. Raises VolumeUnavailableError and VolumeInUseError."""
         from nomadpy.backups import outages
 
-        await self._ready.wait()
         if request.kind == "cancel":
             # The entry stays, so that a request that is still in flight does not start the task again.
             task_id, running = self._tasks.get(request.volume_id, ("", None))
             if running is not None and task_id == request.id and not running.cancelling():
                 running.cancel()
             return VolumeTaskReply()
+        is_copy = request.backup_id.startswith(COPY_SOURCE)
+        await (self._copies_ready if is_copy else self._ready).wait()
         record = self._volumes.available(request.volume_id)
         while record.id in self._tasks and self._tasks[record.id][0] != request.id:
             await self._cancel(record.id)
         if record.id not in self._tasks:
             if request.unused and (users := self._users_of(record)):
                 raise VolumeInUseError(f"allocation {users[0].alloc.id} is still stopping")
-            work = self._group.create_task(self._work(record, request), name=f"volume {record.id}")
+            group = self._copies_group if is_copy else self._group
+            work = group.create_task(self._work(record, request), name=f"volume {record.id}")
             self._tasks[record.id] = (request.id, work)
         work = self._tasks[record.id][1]
         polls = _CAPTURE_POLLS if request.set_id else 1
@@ -228,7 +244,7 @@ class BackupTasks:
                 path = await asyncio.to_thread(_checked_path, record.path)
                 # The volume holds both the current and the restored files until they are swapped.
                 async with self._volumes.without_size_limit(record):
-                    await self._restore(record, path, request.backup_id)
+                    await self._restore(record, path, request)
                 return VolumeTaskReply(done=True, backup_id=request.backup_id)
         except (NomadError, OSError, RecursionError) as error:
             log.error("volume operation failed", volume_id=record.id, error=str(error))
@@ -304,15 +320,27 @@ class BackupTasks:
         log.info("host volume backed up", volume_id=record.id, backup_id=backup_id)
         return VolumeTaskReply(done=True, backup_id=backup_id, inconsistent=inconsistent)
 
-    async def _restore(self, record: VolumeRecord, path: Path, backup_id: str) -> None:
-        repository = self._repository(record)
-        if all(backup.id != backup_id for backup in await repository.backups()):
-            raise BackupError(f'this node\'s repository has no backup "{backup_id}" of the volume')
-        try:
-            await repository.restore(backup_id, await _finish(replace_files.clear_staging, path))
-            await _finish(replace_files.replace_files, path)
-        finally:
-            await _finish(replace_files.clear_staging, path)
+    async def _restore(self, record: VolumeRecord, path: Path, request: VolumeTask) -> None:
+        from nomadpy.agent.volumes.backups.overwritten import keeping_files, stage_copy
+
+        backup_id, repository = request.backup_id, None
+        if not backup_id.startswith(COPY_SOURCE):
+            repository = self._repository(record)
+            if all(backup.id != backup_id for backup in await repository.backups()):
+                raise BackupError(
+                    f'this node\'s repository has no backup "{backup_id}" of the volume'
+                )
+        staging = await _finish(replace_files.clear_staging, path)
+        async with keeping_files(self._volumes, record, path, request.id):
+            try:
+                if repository is not None:
+                    await repository.restore(backup_id, staging)
+                else:
+                    prefix = backup_id.removeprefix(COPY_SOURCE)
+                    await stage_copy(self._volumes, record, staging, prefix, request.id)
+                await _finish(replace_files.replace_files, path)
+            finally:
+                await _finish(replace_files.clear_staging, path)
         if self._guard is not None:
             await self._guard.forget(record.id)
         log.info("host volume restored", volume_id=record.id, backup_id=backup_id)

@@ -64,7 +64,7 @@ def _operation(method: Method[calls.Write, Answer], *switches: str) -> Handler:
             flags=flags(
                 request,
                 switches=switches,
-                words=(*_QUERY_PARAMETERS, "with", "deleted", "name", "keep"),
+                words=(*_QUERY_PARAMETERS, "with", "deleted", "copy", "name", "keep"),
             ),
         )
         response = await api.caller.call(method, call, timeout_s=NODE_WAIT_S)

@@ -7,6 +7,7 @@ from typing import Any
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.models.nodes.volume_backup import COPY_SOURCE
 
 Row = dict[str, Any]
 
@@ -57,6 +58,8 @@ def follow_operation(client: Client, volume: Row, started: Row) -> Row:
         line = (_REPLICA_STEPS if operation.get("VolumeIDs") else _STEPS)[operation["Step"]].format(
             **names
         )
+        if operation["BackupID"].startswith(COPY_SOURCE):
+            line = "Restoring the set-aside copy"
         line += f": {operation['Waiting']}" if operation["Waiting"] else ""
         if line != reported:
             client.report(f"==> {line}")

@@ -98,17 +98,29 @@ def list_backups(call: Call) -> int:
 @command(
     "volume backup restore [options] <volume> <backup>",
     "Replace all files in a host volume with a backup. No allocation can be using the volume, and it needs "
-    "free space for the backup until the old files are deleted.",
+    "free space for the backup. Its node keeps the old files for a day, and `volume copy restore` brings them back.",
     flags=(_DETACH, CONFIRMED),
     operands=(2, 2),
     examples=("nomadpy volume backup restore database 4f2a9c1e",),
 )
 def restore(call: Call) -> int:
     """Restore a host volume."""
-    call.confirm_on_terminal(
-        f'Replace all files in volume "{call.operand()}", without backing them up?'
-    )
+    call.confirm_on_terminal(f'Replace all files in volume "{call.operand()}"?')
     return _operate(call, "restore", {"backup": call.operand(1)}, "Restored backup {backup}")
+
+
+@command(
+    "volume copy restore [options] <volume> [<copy>]",
+    "Replace all files in a host volume with a copy from `volume copy list`, by default its newest one. No allocation "
+    "can be using the volume. Its node keeps the old files for a day, as another copy.",
+    flags=(_DETACH, CONFIRMED),
+    operands=(1, 2),
+    examples=("nomadpy volume copy restore database",),
+)
+def restore_copy(call: Call) -> int:
+    """Restore a host volume from a set-aside copy."""
+    call.confirm_on_terminal(f'Replace all files in volume "{call.operand()}"?')
+    return _operate(call, "restore", {"copy": call.operand(1) or "newest"}, "Restored the copy")
 
 
 @command(
@@ -208,6 +220,14 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
         warn(f"The {kind} continues. To stop it, run: {stop}")
         raise
     say(success.format(backup=volume["Operation"]["BackupID"], now=short(volume["NodeID"])))
+    if kind == "restore":
+        undo = format_command(
+            call.client.settings,
+            "volume copy restore",
+            [short(volume["ID"])],
+            namespace=volume["Namespace"],
+        )
+        say(f"Any files that it replaced are kept for a day. To get them back, run: {undo}")
     if kind == "backup" and (cause := volume.get("BackupWarning")):
         warn(f"Warning: the backup is not a point-in-time copy: {cause}")
     return 0

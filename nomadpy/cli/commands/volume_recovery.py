@@ -78,7 +78,7 @@ def recover(call: Call) -> int:
 @command(
     "volume copy list [options]",
     "List the copies that nodes have set aside, because their volume was recovered on another node "
-    "(replaced), the servers have no record of it (unregistered), or `down -v` deleted it within the last day (deleted). Jobs cannot use them.",
+    "(replaced), the servers have no record of it (unregistered), or within the last day, `down -v` deleted it (deleted) or a restore replaced its files (overwritten). Jobs cannot use them.",
     flags=(JSON, VERBOSE),
     operands=(0, 0),
     examples=("nomadpy volume copy list",),
@@ -215,7 +215,8 @@ def _report(client: Client, volume: Row) -> None:
     )
     say(
         f'Recovered volume "{volume["Name"]}" on node {short(volume["NodeID"])} from {source}. '
-        f"To see its allocations start, run: {status}"
+        f"To see its allocations start, run: {status}\n"
+        "If the old host returns, it sets its files aside, and `nomadpy volume copy list` shows them."
     )
 
 

@@ -139,7 +139,7 @@ def restore(call: Call) -> int:
     follow_operation(client, volume, client.put(route, None, query, doing="starting the restore"))
     say(
         f'Restored volume "{volume["Name"]}" on {plan["NodeName"]}. To find the files that it replaced, '
-        "run `nomadpy volume copy list`."
+        "run `nomadpy volume copy list`. To go back to them, run `nomadpy volume copy restore`."
     )
     return 0
 

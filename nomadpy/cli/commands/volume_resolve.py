@@ -20,7 +20,7 @@ _CHOICES = {
         "current": "Continue without the later writes, and set the replica aside",
     },
     "backup": {
-        "newer": "Stop the jobs, replace the current files with the backup, and restart them",
+        "newer": "Stop the jobs, set the current files aside for a day, and restart the jobs on the backup",
         "current": "Continue without the later writes, which stay in the backup until it expires",
     },
     "directory": {
@@ -80,7 +80,7 @@ def resolve(call: Call) -> int:
     ):
         volume_conflicts.resolve(call.client, volume, keep)
     say(f"Kept the {keep} data. Tasks can start on it.")
-    if source == "replica":
+    if source == "replica" or keep == "newer":
         say("To find the other copy, run `nomadpy volume copy list`.")
     return 0
 

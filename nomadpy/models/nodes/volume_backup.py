@@ -23,6 +23,12 @@ RESTIC_ATTRIBUTE = "volume_backups.restic.version"
 DEFAULT_KEEP = 7
 MAX_KEEP = 1000
 MAX_MANUAL = 100
+OVERWRITTEN = "overwritten"
+EXPIRING_REASONS = ("deleted", OVERWRITTEN)
+"""The reasons of the copies that a node erases after a day."""
+COPY_SOURCE = "copy:"
+"""Starts the `backup_id` of a restore from a set-aside copy. A prefix of the copy's ID follows, or nothing for the newest."""
+COPY_RESTORE_FORMAT = 16
 
 Step = Literal["", "backup", "create", "stop", "final-backup", "restore", "cleanup"]
 Reason = Literal["manual", "scheduled", "move"]
@@ -110,8 +116,8 @@ class VolumePlan(Wire, frozen=True, kw_only=True):
 class VolumeCopy(Wire, frozen=True, kw_only=True):
     """A volume's data that a node set aside at `time`, in Unix nanoseconds.
 
-    `reason` is "replaced" if the volume is on another node, "unregistered" if the servers have no record of it, or "deleted" if it is kept
-    for a day after its deletion.
+    `reason` is "replaced" if the volume is on another node, "unregistered" if the servers have no record of it, "deleted" if it is kept
+    for a day after its deletion, or "overwritten" if it is kept for a day after a restore replaced it.
     """
 
     id: str

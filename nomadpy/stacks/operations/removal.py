@@ -19,7 +19,7 @@ from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.jobs.job import JobListStub
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
-from nomadpy.models.nodes.volume_backup import VolumeCopy
+from nomadpy.models.nodes.volume_backup import EXPIRING_REASONS, VolumeCopy
 from nomadpy.models.stacks.variables import projects_path
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
@@ -158,7 +158,7 @@ def _report_copies(client: Client, deleted: list[HostVolumeStub]) -> None:
         {
             copy.name
             for copy in views(VolumeCopy, rows or [])
-            if copy.volume_id in ids and copy.reason != "deleted"
+            if copy.volume_id in ids and copy.reason not in EXPIRING_REASONS
         }
     ):
         client.warn(
@@ -270,6 +270,7 @@ def _close(record: Record, state: StackState, remaining: set[str]) -> None:
     record.anonymous = {k: v for k, v in record.anonymous.items() if k in remaining}
     record.attached = {k: v for k, v in record.attached.items() if k in remaining}
     record.origins = {k: v for k, v in record.origins.items() if base_name(k) in remaining}
+    record.baselines = {k: v for k, v in record.baselines.items() if base_name(k) in remaining}
     record.volumes = {k: v for k, v in record.volumes.items() if remaining.intersection(v)}
     if not any(
         backing.kind == "host" or backing.source in remaining for backing in record.paths.values()

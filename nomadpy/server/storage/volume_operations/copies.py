@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import copies_on, held_volume_ids
 from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
@@ -15,7 +16,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import doubled
-from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.errors import InvalidRequestError, NomadError, NotFoundError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.forward import Router
@@ -56,6 +57,28 @@ def corrections(snapshot: Snapshot, node: Node, now_ns: int) -> Iterator[VolumeC
                 action="reinstate",
                 may_share_name=snapshot.log_format() >= SHARED_NAMES_FORMAT,
             )
+
+
+def check_restorable(snapshot: Snapshot, volume: HostVolume, prefix: str) -> None:
+    """Raise an error if an ID prefix matches several copies of a volume, or only copies on other nodes.
+
+    The volume's node has the last word, because it may not have reported a new copy yet.
+    """
+    copies = [
+        copy
+        for node in snapshot.nodes()
+        for copy in copies_on(node)
+        if (copy.namespace, copy.name) == (volume.namespace, volume.name)
+        and copy.id.startswith(prefix)
+    ]
+    if prefix and len(copies) > 1:
+        raise InvalidRequestError(f'several copies match "{prefix}"; give more of the ID')
+    newest = max(copies, key=lambda copy: copy.time, default=None)
+    if newest is not None and newest.node_id != volume.node_id:
+        raise InvalidRequestError(
+            f"copy {newest.id[:8]} is on node {newest.node_name}. First run "
+            f"`nomadpy volume move -namespace {volume.namespace} -node {newest.node_id[:8]} {volume.id[:8]}`"
+        )
 
 
 class VolumeReconciler(Duty):

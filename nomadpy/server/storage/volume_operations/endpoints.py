@@ -8,11 +8,12 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.backups.selection import inexact_warning
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest, VolumeTask
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import UNAVAILABLE, HostVolume
-from nomadpy.models.nodes.volume_backup import VolumeOperation
+from nomadpy.models.nodes.volume_backup import COPY_RESTORE_FORMAT, COPY_SOURCE, VolumeOperation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
@@ -27,6 +28,7 @@ from nomadpy.server.storage.host_volumes.rules import (
 )
 from nomadpy.server.storage.host_volumes.sets import VolumeSets, lone_backup_warning
 from nomadpy.server.storage.volume_operations import progress
+from nomadpy.server.storage.volume_operations.copies import check_restorable
 from nomadpy.server.storage.volume_operations.lookup import VolumeLookup
 from nomadpy.server.storage.volume_operations.planner import Planner
 from nomadpy.server.storage.volume_operations.relocation_plans import RelocationPlan
@@ -110,7 +112,10 @@ class VolumeOperationEndpoints:
 
         With the `replica` flag instead, restart the volume's jobs on that generation, on the replica's node.
         With `deleted`, immediately fill an empty volume with the data that its node has kept of the volume with that ID.
+        With `copy`, use the set-aside copy with that ID prefix, or the newest one for "newest".
         """
+        if copy := request.flags.get("copy", "")[:36]:
+            return await self._restore_copy(self._volumes.reachable(request), copy)
         if deleted_id := request.flags.get("deleted", "")[:36]:
             return await self._undelete(context, self._volumes.reachable(request), deleted_id)
         if request.flags.get("replica"):
@@ -122,6 +127,15 @@ class VolumeOperationEndpoints:
         backup = await self._volumes.require_backup(context, volume, backup_id)
         operation = VolumeOperation(id="", kind="restore", step="restore", backup_id=backup_id)
         return await self._start(volume, operation, inexact_warning(volume.name, backup))
+
+    async def _restore_copy(self, volume: HostVolume, copy: str) -> Answer:
+        require_format("restoring a volume copy", COPY_RESTORE_FORMAT, self._core.log_format())
+        check_idle(volume)
+        prefix = "" if copy == "newest" else copy
+        check_restorable(self._core.snapshot(), volume, prefix)
+        source = COPY_SOURCE + prefix
+        operation = VolumeOperation(id="", kind="restore", step="restore", backup_id=source)
+        return await self._start(volume, operation)
 
     async def move(self, _: CallContext, request: calls.Write) -> Answer:
         """Start a move to the node in the `node_id` flag, or to the best one in the volume's pool."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from nomadpy.backups.selection import why_skipped
 from nomadpy.models import calls
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.volume_backup import VolumePlan
+from nomadpy.models.nodes.volume_backup import COPY_SOURCE, VolumePlan
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.scheduler.placement.feasibility import failed_constraint
@@ -185,9 +185,8 @@ class Planner:
         warnings += recovery.stack_mismatch(snapshot, volume, plan.summary.jobs, copy)
         last = volume.operation
         if last and copy.time < restore_time(volume) and copy.id != last.backup_id:
-            advice = (
-                f"; to keep it, recover with -backup {last.backup_id}" if last.backup_id else ""
-            )
+            is_backup = last.backup_id and not last.backup_id.startswith(COPY_SOURCE)
+            advice = f"; to keep it, recover with -backup {last.backup_id}" if is_backup else ""
             warnings.append(
                 f"this copy predates the volume's last restore, and would undo it{advice}"
             )
