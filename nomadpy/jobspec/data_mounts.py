@@ -16,7 +16,7 @@ class DataMount(NamedTuple):
 
     task: str
     target: str
-    kind: Literal["volume", "host", "share"]
+    kind: Literal["volume", "host"]
     source: str
     read_only: bool
     subpath: str = ""
@@ -29,7 +29,7 @@ class DataMount(NamedTuple):
     @property
     def label(self) -> str:
         """Its name in messages."""
-        return f'the {"host path" if self.kind == "host" else "volume"} "{self.location}"'
+        return f'the {"volume" if self.kind == "volume" else "host path"} "{self.location}"'
 
     def overlaps(self, other: DataMount) -> bool:
         """Whether both reach the same files."""
@@ -46,7 +46,7 @@ def data_mounts(job: Job) -> list[DataMount]:
 
 
 def task_storage(group: TaskGroup, task: Task) -> Iterator[DataMount]:
-    """Like `data_mounts` for one task, plus its `mount` blocks and Docker volumes. A `share` is the same on every node."""
+    """Like `data_mounts` for one task, plus its `mount` blocks and Docker volumes."""
     yield from _mounts(group, task)
     config = (task.config or {}) if task.driver in ("docker", "podman") else {}
     for bind in _listed(config.get("volumes")) if config.get("volume_driver") else ():
@@ -60,10 +60,19 @@ def task_storage(group: TaskGroup, task: Task) -> Iterator[DataMount]:
         target = posixpath.normpath(str(block.get("target")))
         read_only = bool(block.get("readonly"))
         if block.get("type", "volume") == "volume":
-            is_share = "driver_config" in str(block.get("volume_options"))
-            yield DataMount(task.name, target, "share" if is_share else "volume", source, read_only)
+            yield DataMount(task.name, target, "volume", source, read_only)
         elif source.startswith("/"):
             yield DataMount(task.name, target, "host", source, read_only)
+
+
+def is_network_share(task: Task, mount: DataMount) -> bool:
+    """Whether a Docker volume has a driver configuration, as for NFS, and so can be the same on every node."""
+    config = task.config or {}
+    return any(
+        block.get("source") == mount.source and "driver_config" in str(block.get("volume_options"))
+        for block in (*_listed(config.get("mount")), *_listed(config.get("mounts")))
+        if isinstance(block, dict)
+    )
 
 
 def only_reads_host_paths(group: TaskGroup) -> bool:

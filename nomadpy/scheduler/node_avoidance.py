@@ -27,7 +27,7 @@ from nomadpy.scheduler.failing_nodes import Streak, streaks
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from nomadpy.scheduler.placement.node_table import NodeTable
-from nomadpy.scheduler.placement.volumes import sticky
+from nomadpy.scheduler.placement.volumes import claims_volumes
 from nomadpy.scheduler.reconcile.reschedule import fail_time, penalty_nodes
 from nomadpy.scheduler.reconcile.slots import unplaced_retries
 from nomadpy.scheduler.settings import effective_config
@@ -110,7 +110,7 @@ class NodeAvoidance:
         disk = group.ephemeral_disk
         if failed and disk and disk.sticky and not disk.migrate and has_started(failed):
             return False
-        return not (self._job.all_at_once or sticky(group))
+        return not (self._job.all_at_once or claims_volumes(self._snapshot, self._job, group))
 
     def _trial(self, group: TaskGroup, index: int, *, is_patient: bool) -> _Trial:
         key = (group.name, index, is_patient)

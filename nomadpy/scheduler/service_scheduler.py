@@ -344,10 +344,11 @@ class _GroupPass:
     def _claims_of(self, group: TaskGroup) -> volumes.GroupClaims:
         claims = self._claims.get(group.name)
         if claims is None:
+            has_claims = volumes.claims_volumes(self._snapshot, self._job, group)
             leaving = [
                 placement.previous.id
                 for placement in (*self._desired.destructive, *self._desired.placements)
-                if placement.previous is not None and volumes.sticky(group)
+                if placement.previous is not None and has_claims
             ]
             claims = volumes.GroupClaims(self._snapshot, self._job, group.name, leaving)
             self._claims[group.name] = claims
@@ -394,7 +395,7 @@ class _GroupPass:
         name, group = place.group.name, version.group
         # The group's allocations are not identical, so one may fit where another did not.
         has_own_volumes = bool(group.volumes) and (
-            volumes.per_alloc(group) or volumes.sticky(group)
+            volumes.per_alloc(group) or volumes.claims_volumes(self._snapshot, version.job, group)
         )
         index = index_of(place.name) if has_own_volumes and volumes.per_alloc(group) else 0
         key = (group.name, version.job.version, index)

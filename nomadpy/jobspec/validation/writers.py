@@ -6,7 +6,7 @@ import posixpath
 import re
 from collections.abc import Iterator
 
-from nomadpy.jobspec.data_mounts import DataMount, task_storage
+from nomadpy.jobspec.data_mounts import DataMount, is_network_share, task_storage
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.jobspec.validation.hazards import has_canaries, holds_database
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest, find_group
@@ -88,7 +88,7 @@ def _contested(job: Job, group: TaskGroup, count: int) -> Iterator[tuple[Task, D
             request = _request(group, task, mount)
             if mount.read_only or request.per_alloc or _PER_INSTANCE.search(mount.location):
                 continue
-            if mount.kind == "share":
+            if is_network_share(task, mount):
                 is_contested = True
             elif request.type == "csi":
                 mode = request.access_mode

@@ -11,12 +11,13 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.jobspec.bound_volumes import node_of_static
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.nodes.host_volume import index_of
+from nomadpy.models.nodes.host_volume import MULTI_WRITER, index_of
 from nomadpy.models.nodes.node import DEFAULT_POOL, Node, is_rebooting, is_suspect
 from nomadpy.models.nodes.outside_load import Load
 from nomadpy.models.nodes.volume_names import find_volume
@@ -60,7 +61,7 @@ from nomadpy.scheduler.placement.outside_load import overloaded_resource
 from nomadpy.scheduler.placement.preemption import Preemptor
 from nomadpy.scheduler.placement.ranking import combine
 from nomadpy.scheduler.placement.remaining_quota import quota_room
-from nomadpy.scheduler.placement.volumes import per_alloc
+from nomadpy.scheduler.placement.volumes import group_claims, node_of, per_alloc
 from nomadpy.scheduler.reconcile.reschedule import next_reschedule, policy_of
 from nomadpy.scheduler.reconcile.updates import needs_replacement, same_version
 from nomadpy.scheduler.settings import effective_config, may_preempt
@@ -309,20 +310,25 @@ class _Inspector:
         return ""
 
     def _held(self, group: TaskGroup, placer: GroupPlacer) -> list[str]:
-        """Describe the group's claimed sticky volumes, which its next allocation must use."""
+        """Describe the group's claimed volumes, which its next allocation must use."""
         allowed = {volume_id for ids in placer.volumes.aim.allowed.values() for volume_id in ids}
         messages = []
-        for claim in self._snapshot.volume_claims_by_job(self._job.namespace, self._job.id):
-            volume = self._snapshot.host_volume(claim.namespace, claim.volume_id)
-            if claim.task_group_name == group.name and claim.volume_id in allowed:
-                node = self._snapshot.node(volume.node_id) if volume is not None else None
-                where = "a node that no longer exists" if node is None else f"node {node.name}"
-                messages.append(
-                    f'the group has claimed volume "{claim.volume_name}" on {where}, so its next allocation '
-                    "must run there. To relocate the data, use `nomadpy volume move`, or `nomadpy cluster replace` "
-                    "if the node is lost. To give up the data and release the claim: nomadpy volume claim "
-                    f"delete{suggestions.in_namespace(claim.namespace)} {claim.id}"
+        for claim in group_claims(self._snapshot, self._job, group.name):
+            if claim.volume_id not in allowed:
+                continue
+            node = self._snapshot.node(node_of(self._snapshot, claim.namespace, claim.volume_id))
+            where = "a node that no longer exists" if node is None else f"node {node.name}"
+            if node_of_static(claim.volume_id):
+                remedy = (
+                    f'If every node has the same files there, set access_mode = "{MULTI_WRITER}"'
                 )
+            else:
+                remedy = "To relocate the data, use `nomadpy volume move`, or `nomadpy cluster replace` if the node is lost"
+            messages.append(
+                f'the group has claimed volume "{claim.volume_name}" on {where}, so its next allocation '
+                f"must run there. {remedy}. To give up the data and release the claim: nomadpy volume claim "
+                f"delete{suggestions.in_namespace(claim.namespace)} {claim.id}"
+            )
         return messages
 
     def _is_current(self, alloc: Allocation, *, waits: bool) -> bool:

@@ -41,7 +41,7 @@ from nomadpy.scheduler.placement.ranking import (
 from nomadpy.scheduler.placement.rejections import Refusals, summed
 from nomadpy.scheduler.placement.resource_request import Grant, GroupAsk
 from nomadpy.scheduler.placement.score_order import Order, SpreadOrder
-from nomadpy.scheduler.placement.volumes import Aim, GroupClaims, VolumeRules, sticky
+from nomadpy.scheduler.placement.volumes import Aim, GroupClaims, VolumeRules, claims_volumes
 
 _TOP_SCORES = 5
 
@@ -88,7 +88,7 @@ class GroupPlacer:
         self._distincts, self._spreads = bool(self._distinct), bool(self._spread)
         self._claims = claims or GroupClaims(cluster.snapshot, job, group.name)
         self.volumes = VolumeRules(cluster.snapshot, job, group, index, self._claims)
-        self._sticky = sticky(group)
+        self._sticky = claims_volumes(cluster.snapshot, job, group)
         self._reservations = Reservations(cluster.snapshot)
         for node, name in cluster.job_allocs.values():
             self._distinct.count(node, name, 1)

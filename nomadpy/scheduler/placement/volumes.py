@@ -2,15 +2,26 @@
 
 feasibility.py checks that volumes with the requested names exist, which is enough for static volumes. A dynamic
 volume must also be ready, support the requested access mode, and have no other writer if it allows only one. A
-sticky volume must be the one that the group has claimed (state/tables/host_volumes.py).
+volume that is sticky, or that the group has written to, must be the one that it has claimed (state/tables/host_volumes.py).
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterable
 
 import msgspec
 
+from nomadpy.jobspec.bound_volumes import (
+    BOUND_VOLUMES_FORMAT,
+    bound_requests,
+    claim_owner,
+    claimable_id,
+    node_of_static,
+    was_never_used,
+)
+from nomadpy.jobspec.data_mounts import task_storage
+from nomadpy.jobspec.validation.hazards import holds_database
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import followed
 from nomadpy.models.allocations.terminal_status import (
@@ -26,6 +37,7 @@ from nomadpy.models.nodes.host_volume import (
     READY,
     SINGLE_WRITER,
     HostVolume,
+    TaskGroupHostVolumeClaim,
     access_of,
     attachment_of,
     host_requests,
@@ -42,6 +54,7 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 MISSING = "missing compatible host volumes"
 """The reason shown in metrics for any node that lacks a usable volume."""
+_IMAGE_NAME = re.compile(r"^(?:[^@]*/)?([^/:@]*).*")
 
 
 def per_alloc(group: TaskGroup) -> bool:
@@ -54,13 +67,23 @@ def sticky(group: TaskGroup) -> bool:
     return any(request.sticky for request in host_requests(group))
 
 
+def claims_volumes(snapshot: Snapshot, job: Job, group: TaskGroup) -> bool:
+    """Whether the group's allocations stay with their volumes."""
+    return sticky(group) or bool(_bound_requests(snapshot, job, group))
+
+
+def _bound_requests(snapshot: Snapshot, job: Job, group: TaskGroup) -> list[VolumeRequest]:
+    is_supported = group.volumes and snapshot.log_format() >= BOUND_VOLUMES_FORMAT
+    return bound_requests(job, group) if is_supported else []
+
+
 def keeps_data(group: TaskGroup) -> bool:
     """Whether the group's allocations write data that a move would leave behind."""
     return any(not request.read_only for request in host_requests(group))
 
 
 class Aim(msgspec.Struct, frozen=True):
-    """The acceptable volume IDs for each source in a sticky request; a missing entry allows any.
+    """The acceptable volume IDs for each claimed source; a missing entry allows any.
 
     unclaimed: not claimed by any group. excluded: the volumes of the group's other members.
     """
@@ -68,6 +91,22 @@ class Aim(msgspec.Struct, frozen=True):
     allowed: dict[str, frozenset[str]] = {}
     unclaimed: bool = False
     excluded: frozenset[str] = frozenset()
+
+
+def group_claims(snapshot: Snapshot, job: Job, group: str) -> list[TaskGroupHostVolumeClaim]:
+    """Return the stored claims that apply to a group."""
+    return [
+        claim
+        for owner in sorted({job.id, claim_owner(job)})
+        for claim in snapshot.volume_claims_by_job(job.namespace, owner)
+        if claim.task_group_name == group
+    ]
+
+
+def node_of(snapshot: Snapshot, namespace: str, volume_id: str) -> str:
+    """Return the ID of the node with a claimed volume, or "" if the volume is gone."""
+    volume = snapshot.host_volume(namespace, volume_id)
+    return node_of_static(volume_id) if volume is None else volume.node_id
 
 
 class GroupClaims:
@@ -82,12 +121,14 @@ class GroupClaims:
         # Each volume's holder and name, by ID.
         self._holder: dict[str, str] = {}
         self._name: dict[str, str] = {}
-        self._namespace = job.namespace
+        self._job = job
         self._placed: dict[str, Allocation] = {}
-        for claim in snapshot.volume_claims_by_job(job.namespace, job.id):
-            if claim.task_group_name == group:
-                self._holder[claim.volume_id] = claim.alloc_id
-                self._name[claim.volume_id] = claim.volume_name
+        self._unused: set[str] = set()
+        for claim in group_claims(snapshot, job, group):
+            self._holder[claim.volume_id] = claim.alloc_id
+            self._name[claim.volume_id] = claim.volume_name
+            if was_never_used(claim, snapshot.alloc(claim.alloc_id)):
+                self._unused.add(claim.volume_id)
 
     def aims(
         self, group: TaskGroup, previous: Allocation | None, index: int | None = None
@@ -105,6 +146,10 @@ class GroupClaims:
                 allowed[request.source] = ids
             elif not request.read_only and access_of(request) != MULTI_WRITER:
                 unshared.add(request.source)
+        for request in _bound_requests(self._snapshot, self._job, group):
+            source = source_of(request, index or 0)
+            if ids := self._written(source, previous, index, group.count or 0):
+                allowed[source] = ids
         # A canary has the index of the member that it will replace.
         excluded = frozenset(
             volume_id
@@ -113,23 +158,36 @@ class GroupClaims:
         )
         if allowed:
             return [Aim(allowed, excluded=excluded)]
+        if not sticky(group):
+            return [Aim()]
         return [Aim(unclaimed=True), Aim(excluded=excluded)]
+
+    def _written(
+        self, source: str, previous: Allocation | None, index: int | None, count: int
+    ) -> frozenset[str]:
+        """Like `_allowed`, for a volume that is not sticky, and so can be shared with a canary."""
+        own = frozenset(
+            volume_id
+            for volume_id, name in self._name.items()
+            if name == source and self._member(volume_id) == index
+        )
+        if previous is None and own:
+            return own - self._unused
+        return (self._allowed(source, previous, index, count) or own) - self._unused
 
     def take(self, alloc: Allocation, group: TaskGroup, node: Node) -> None:
         """Record the claims of a placed allocation."""
         self._placed[alloc.id] = alloc
+        bound = _bound_requests(self._snapshot, self._job, group)
         for request in host_requests(group):
-            volume = (
-                find_volume(node.host_volumes, alloc.namespace, request.source)
-                if request.sticky
-                else None
-            )
-            if volume is not None and volume.id:
-                self._name[volume.id] = request.source
-                if self._is_free(self._holder.get(volume.id, "")) or (
-                    self._holder.get(volume.id) == alloc.previous_allocation
-                ):
-                    self._holder[volume.id] = alloc.id
+            source = source_of(request, index_of(alloc.name))
+            volume_id = claimable_id(node, alloc.namespace, source, self._snapshot.log_format())
+            if volume_id and (request.sticky or request in bound):
+                self._name[volume_id] = source
+                self._unused.discard(volume_id)
+                holder = self._holder.get(volume_id, "")
+                if self._is_free(holder) or holder == alloc.previous_allocation:
+                    self._holder[volume_id] = alloc.id
 
     def is_claimed(self, volume_id: str) -> bool:
         """Whether any group holds the volume."""
@@ -166,8 +224,7 @@ class GroupClaims:
         return -1 if holder is None else index_of(holder.name)
 
     def _node_of(self, volume_id: str) -> str:
-        volume = self._snapshot.host_volume(self._namespace, volume_id)
-        return "" if volume is None else volume.node_id
+        return node_of(self._snapshot, self._job.namespace, volume_id)
 
     def _is_free(self, alloc_id: str) -> bool:
         """Whether the holder will have no successor, so that a new allocation can claim the volume."""
@@ -191,6 +248,7 @@ class VolumeRules:
         """index: the allocation's index, for per_alloc."""
         self._snapshot = snapshot
         self._job = job
+        self._group = group
         self._claims = claims
         self._requests = [(source_of(request, index), request) for request in host_requests(group)]
         self._csi = CSIRules(snapshot, job, group, index)
@@ -210,30 +268,33 @@ class VolumeRules:
     def _host_problem(self, state: NodeState) -> str:
         for source, request in self._requests:
             problem = lacks(
-                self._snapshot, self._job, state.node, source, request, state.holders
+                self._snapshot, self._job, self._group, state.node, source, request, state.holders
             ) or self._claim_mismatch(state.node, source, request)
             if problem:
                 return problem
         return ""
 
     def _claim_mismatch(self, node: Node, source: str, request: VolumeRequest) -> str:
-        node_volume = find_volume(node.host_volumes, self._job.namespace, source)
-        if not request.sticky or node_volume is None or not node_volume.id:
-            return ""
+        volume_id = claimable_id(node, self._job.namespace, source, self._snapshot.log_format())
         allowed = self.aim.allowed.get(source)
-        if allowed is not None and node_volume.id not in allowed:
+        if allowed is not None and volume_id not in allowed:
             held = ", ".join(sorted(allowed))
-            return f'its volume "{source}" ({node_volume.id}) is not the one that the group has claimed ({held})'
-        if node_volume.id in self.aim.excluded:
-            return f'its volume "{source}" ({node_volume.id}) is claimed by another allocation of the group'
-        if self.aim.unclaimed and self._claims.is_claimed(node_volume.id):
-            return f'its volume "{source}" ({node_volume.id}) is claimed by another group'
+            return f'its volume "{source}" ({volume_id}) is not the one that the group has claimed ({held})'
+        if not (request.sticky and volume_id):
+            return ""
+        if volume_id in self.aim.excluded:
+            return (
+                f'its volume "{source}" ({volume_id}) is claimed by another allocation of the group'
+            )
+        if self.aim.unclaimed and self._claims.is_claimed(volume_id):
+            return f'its volume "{source}" ({volume_id}) is claimed by another group'
         return ""
 
 
 def lacks(
     snapshot: Snapshot,
     job: Job,
+    group: TaskGroup,
     node: Node,
     source: str,
     request: VolumeRequest,
@@ -246,7 +307,8 @@ def lacks(
     if node_volume.read_only and not request.read_only:
         return f'its host volume "{source}" is read-only'
     if not node_volume.id:
-        return ""
+        is_checked = not request.read_only and snapshot.log_format() >= BOUND_VOLUMES_FORMAT
+        return _other_writer(snapshot, job, group, source, request, others) if is_checked else ""
     volume = snapshot.host_volume(job.namespace, node_volume.id)
     if volume is None:
         return f'its volume "{source}" is not in namespace "{job.namespace}"'
@@ -269,11 +331,74 @@ def lacks(
         return (
             f'its volume "{source}" is requested as writable, but the access mode is {READER_ONLY}'
         )
-    for other in others():
-        if _writes(snapshot, other, job.namespace, source, alone=access != SINGLE_WRITER):
+    return _other_writer(snapshot, job, group, source, request, others)
+
+
+def _other_writer(
+    snapshot: Snapshot,
+    job: Job,
+    group: TaskGroup,
+    source: str,
+    request: VolumeRequest,
+    others: Callable[[], Iterable[Allocation]],
+) -> str:
+    """Name an allocation that the group cannot write next to, or return ""."""
+    allocs = list(others())
+    databases = _databases(group, request)
+    # Admission limits a group's own instances, and a group that already runs here is not stopped by an update.
+    if (
+        databases
+        and allocs
+        and any(
+            (alloc.node_id, alloc.task_group) == (allocs[0].node_id, group.name)
+            for alloc in snapshot.allocs_by_job(job.namespace, job.id)
+            if not terminal(alloc)
+        )
+    ):
+        databases = set()
+    for other in allocs:
+        alone = access_of(request) != SINGLE_WRITER
+        if _writes(snapshot, other, job.namespace, source, alone=alone) or (
+            databases and databases & _rival_databases(snapshot, job, group, other, source)
+        ):
             leaves = ", which is stopping" if stopping(other) else ""
             return f'its volume "{source}" is in use for writing by allocation {other.id} of job "{other.job_id}"{leaves}'
     return ""
+
+
+def _databases(group: TaskGroup, request: VolumeRequest) -> set[tuple[str, str]]:
+    """Return the name of each image that keeps a database in the volume, with its subpath."""
+    return {
+        (_IMAGE_NAME.sub(r"\1", str((task.config or {}).get("image", ""))), mount.subpath)
+        for task in group.tasks or ()
+        for mount in task_storage(group, task)
+        if mount.source == request.source and not mount.read_only
+        if holds_database(task, mount.target)
+    }
+
+
+def _rival_databases(
+    snapshot: Snapshot, job: Job, group: TaskGroup, other: Allocation, source: str
+) -> set[tuple[str, str]]:
+    """Return `_databases` for another group's allocation. The client waits for one that is stopping.
+
+    A one-off command, such as a backup or a repair, is not a second server.
+    """
+    theirs = other.job or snapshot.job(other.namespace, other.job_id)
+    if theirs is None or other.namespace != job.namespace or stopping(other):
+        return set()
+    if other.job_id == job.id:
+        their_group = find_group(job, other.task_group) if other.task_group != group.name else None
+    elif "batch" in (job.type, theirs.type):
+        return set()
+    else:
+        their_group = find_group(theirs, other.task_group)
+    return {
+        database
+        for request in host_requests(their_group)
+        if their_group and source_of(request, index_of(other.name)) == source
+        for database in _databases(their_group, request)
+    }
 
 
 def _offers(volume: HostVolume, access: str, attachment: str) -> bool:
@@ -334,13 +459,15 @@ class PlanVolumes:
             before = followed(alloc)
             job = alloc.job or self._job
             index = index_of(alloc.name)
-            for request in host_requests(find_group(job, alloc.task_group)):
-                if node is None or job is None:
+            group = find_group(job, alloc.task_group)
+            for request in host_requests(group):
+                if node is None or job is None or group is None:
                     return MISSING
                 source = source_of(request, index)
                 problem = lacks(
                     self._snapshot,
                     job,
+                    group,
                     node,
                     source,
                     request,

@@ -12,6 +12,13 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from nomadpy.jobspec.bound_volumes import (
+    BOUND_VOLUMES_FORMAT,
+    bound_requests,
+    claim_owner,
+    claimable_id,
+    was_never_used,
+)
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, VolumeRequest, find_group
@@ -26,7 +33,7 @@ from nomadpy.models.nodes.host_volume import (
     source_of,
 )
 from nomadpy.models.nodes.node import Node
-from nomadpy.models.nodes.volume_backup import VolumeOperation
+from nomadpy.models.nodes.volume_backup import COPY_SOURCE, VolumeOperation
 from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.nodes.volume_usage import USAGE_FORMAT, used_bytes
 from nomadpy.models.quotas.limits import limits
@@ -160,7 +167,8 @@ def with_operation(
         if after.kind in ("backup", "move") and not (after.error or after.volume_ids):
             times["last_backup_time"] = after.start_time
         is_restored = after.kind in ("restore", "recover") and after.backup_id and not after.error
-        if is_restored and tx.log_format() >= RESTORED_BACKUP_SINCE:
+        is_copy = after.backup_id.startswith(COPY_SOURCE)
+        if is_restored and not is_copy and tx.log_format() >= RESTORED_BACKUP_SINCE:
             volume = msgspec.structs.replace(volume, restored_backup_id=after.backup_id)
     return msgspec.structs.replace(volume, operation=after, **times)
 
@@ -323,66 +331,79 @@ def in_use(volume: HostVolume, users: Sequence[str]) -> ConflictError:
 
 
 def claim(tx: Transaction, placements: Iterable[Allocation], planned: Job | None) -> None:
-    """Claim the sticky volumes of a plan's placements. Does nothing in log formats before CLAIMS_SINCE.
+    """Claim the sticky and bound volumes of a plan's placements. Does nothing in log formats before CLAIMS_SINCE.
 
     planned: the job for placements that do not carry their own.
     """
     if tx.log_format() < CLAIMS_SINCE:
         return
     groups = (planned.task_groups if planned is not None else None) or ()
-    sticky = {
-        group.name for group in groups if any(request.sticky for request in host_requests(group))
-    }
+    with_volumes = {group.name for group in groups if group.volumes}
     for placed in placements:
-        if placed.job is None and placed.task_group not in sticky:
+        if placed.job is None and placed.task_group not in with_volumes:
             continue
         alloc = tx.alloc(placed.id)
         if alloc is not None and alloc.create_index == tx.index:
             _claim(tx, alloc)
 
 
+def claim_for_running(tx: Transaction) -> None:
+    """Claim the volumes of the allocations that were placed before BOUND_VOLUMES_FORMAT."""
+    for alloc in sorted(tx.allocs(), key=lambda alloc: (alloc.create_index, alloc.id)):
+        job = tx.job(alloc.namespace, alloc.job_id)
+        if job is not None and job.type == "service" and not terminal(alloc):
+            _claim(tx, alloc)
+
+
 def _claim(tx: Transaction, alloc: Allocation) -> None:
-    group = find_group(alloc.job, alloc.task_group)
-    requested = [request for request in host_requests(group) if request.sticky]
-    node = tx.node(alloc.node_id) if requested else None
-    if node is None:
+    job, group = alloc.job, find_group(alloc.job, alloc.task_group)
+    node = tx.node(alloc.node_id) if group is not None and group.volumes else None
+    if node is None or job is None or group is None:
         return
-    held = {
-        existing.volume_id: existing
-        for existing in tx.volume_claims_by_job(alloc.namespace, alloc.job_id)
-        if existing.task_group_name == alloc.task_group
-    }
-    for request in requested:
-        volume_id = _volume_at(node, request, alloc)
-        if not volume_id:
-            continue
-        before = held.get(volume_id)
-        if before is None:
-            after = TaskGroupHostVolumeClaim(
-                id=_claim_id(alloc.id, volume_id),
-                namespace=alloc.namespace,
-                job_id=alloc.job_id,
-                task_group_name=alloc.task_group,
-                alloc_id=alloc.id,
-                volume_id=volume_id,
-                volume_name=source_of(request, index_of(alloc.name)),
-                create_index=tx.index,
-                modify_index=tx.index,
-            )
-        elif before.alloc_id == alloc.previous_allocation or _is_finished(tx, before.alloc_id):
-            after = msgspec.structs.replace(before, alloc_id=alloc.id, modify_index=tx.index)
-        else:
-            # Two allocations of the group share it; the claim stays with the first.
-            continue
-        held[volume_id] = after
-        tx.put(schema.VOLUME_CLAIMS, after.id, after)
+    for request in host_requests(group):
+        if request.sticky:
+            _claim_volume(tx, alloc, node, request, alloc.job_id)
+    for request in bound_requests(job, group) if tx.log_format() >= BOUND_VOLUMES_FORMAT else ():
+        _claim_volume(tx, alloc, node, request, claim_owner(job))
 
 
-def _volume_at(node: Node, request: VolumeRequest, alloc: Allocation) -> str:
-    volume = find_volume(
-        node.host_volumes, alloc.namespace, source_of(request, index_of(alloc.name))
-    )
-    return "" if volume is None else volume.id
+def _claim_volume(
+    tx: Transaction, alloc: Allocation, node: Node, request: VolumeRequest, owner: str
+) -> None:
+    source = source_of(request, index_of(alloc.name))
+    volume_id = claimable_id(node, alloc.namespace, source, tx.log_format())
+    if not volume_id:
+        return
+    before = None
+    for existing in tx.volume_claims_by_job(alloc.namespace, owner):
+        if existing.task_group_name != alloc.task_group:
+            continue
+        if existing.volume_id == volume_id:
+            before = existing
+        elif (
+            not request.sticky
+            and existing.volume_name == source
+            and was_never_used(existing, tx.alloc(existing.alloc_id))
+        ):
+            tx.delete(schema.VOLUME_CLAIMS, existing.id)
+    if before is None:
+        after = TaskGroupHostVolumeClaim(
+            id=_claim_id(alloc.id, volume_id),
+            namespace=alloc.namespace,
+            job_id=owner,
+            task_group_name=alloc.task_group,
+            alloc_id=alloc.id,
+            volume_id=volume_id,
+            volume_name=source,
+            create_index=tx.index,
+            modify_index=tx.index,
+        )
+    elif before.alloc_id == alloc.previous_allocation or _is_finished(tx, before.alloc_id):
+        after = msgspec.structs.replace(before, alloc_id=alloc.id, modify_index=tx.index)
+    else:
+        # Two allocations of the group share it; the claim stays with the first.
+        return
+    tx.put(schema.VOLUME_CLAIMS, after.id, after)
 
 
 def _is_finished(tx: Transaction, alloc_id: str) -> bool:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.jobspec.bound_volumes import BOUND_VOLUMES_FORMAT
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import ClusterMetadata
-from nomadpy.state.tables import unchecked_plugins
+from nomadpy.state.tables import host_volumes, unchecked_plugins
 
 
 def set_scheduler_config(tx: Transaction, config: SchedulerConfiguration, cas: int | None) -> bool:
@@ -114,3 +115,5 @@ def raise_log_format(tx: Transaction, version: int) -> None:
     if existing.log_format < unchecked_plugins.MARK_FORMAT <= version:
         unchecked_plugins.mark(tx)
     tx.put(schema.CLUSTER, schema.ONLY, msgspec.structs.replace(existing, log_format=version))
+    if existing.log_format < BOUND_VOLUMES_FORMAT <= version:
+        host_volumes.claim_for_running(tx)
