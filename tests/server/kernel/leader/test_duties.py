@@ -14,6 +14,7 @@ from nomadpy.rpc.methods import nodes as node_methods
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import Rounds
+from nomadpy.server.workloads.evaluations.eval_queue import EvalQueue
 from nomadpy.simulator.loop import SimClock
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
@@ -104,18 +105,18 @@ async def test_former_leader_runs_no_duties() -> None:
         assert old.process is not None
         duties = old.process.server.duties
         assert duties.active
-        assert duties.broker.enabled
+        assert duties.of(EvalQueue).broker.enabled
         world.cluster.network.partition([old.name], [s.name for s in world.servers if s is not old])
         await world.has_leader(not_=old.process)
         await world.until(lambda: not duties.active, "the old leader to notice")
-        assert not duties.broker.enabled
-        assert not duties.blocked.enabled
+        assert not duties.of(EvalQueue).broker.enabled
+        assert not duties.of(EvalQueue).blocked.enabled
         world.cluster.network.heal()
         response = await world.register(job())
         await world.evaluated(response["EvalID"])
         await world.caught_up()
-        assert duties.broker.stats().ready == 0
-        assert len(duties.blocked) == 0
+        assert duties.of(EvalQueue).broker.stats().ready == 0
+        assert len(duties.of(EvalQueue).blocked) == 0
         names = [task.get_name() for task in asyncio.all_tasks()]
         assert names.count("plan-applier") == 1
         assert names.count("worker-0") == 1

@@ -15,6 +15,7 @@ from nomadpy.models.scheduling.plan import Plan, PlanOutcome
 from nomadpy.rpc.methods import jobs, operator
 from nomadpy.runtime.errors import ProposalTimeoutError
 from nomadpy.scheduler import schedule as scheduling
+from nomadpy.server.workloads.evaluations.eval_queue import EvalQueue
 from tests.support.server.server_world import World, job, running
 
 
@@ -169,25 +170,28 @@ async def test_paused_broker_delivers_nothing_until_resumed() -> None:
 async def test_evaluations_rejected_by_a_full_broker_are_requeued() -> None:
     async with running(schedulers=0) as world:
         duties = world.leader.server.duties
-        duties.broker._max_pending = 2
+        duties.of(EvalQueue).broker._max_pending = 2
         await world.node()
         eval_ids = [
             (await world.register(job(f"j{number}", cpu=10)))["EvalID"] for number in range(4)
         ]
-        assert [duties.broker.knows(identity) for identity in eval_ids] == [
+        assert [duties.of(EvalQueue).broker.knows(identity) for identity in eval_ids] == [
             True,
             True,
             False,
             False,
         ]
         for _ in range(2):
-            dequeued = duties.broker.dequeue(["service"], "t", now=0.0)
+            dequeued = duties.of(EvalQueue).broker.dequeue(["service"], "t", now=0.0)
             assert dequeued is not None
             done = msgspec.structs.replace(dequeued, status="complete")
             await world.leader.server.core.propose(EvalUpsert(evals=[done]))
-            duties.broker.ack(dequeued.id, "t", now=0.0, now_ns=0)
+            duties.of(EvalQueue).broker.ack(dequeued.id, "t", now=0.0, now_ns=0)
         await asyncio.sleep(61)
-        assert [duties.broker.knows(identity) for identity in eval_ids[2:]] == [True, True]
+        assert [duties.of(EvalQueue).broker.knows(identity) for identity in eval_ids[2:]] == [
+            True,
+            True,
+        ]
 
 
 async def test_unknown_evaluation_type_does_not_block_workers() -> None:
