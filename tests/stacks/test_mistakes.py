@@ -273,7 +273,7 @@ def test_a_renamed_writer_needs_prune_and_a_deployer_cannot_half_remove_a_stack(
     assert "Deleted volume" in app.cli("down", "-v", "-token", app.api.settings.token)
 
 
-def test_unsupported_options_stop_only_new_mounts(app):
+def test_unsupported_mount_options_stop_a_deployment(app):
     volumes = app.volumes("data")
     volumes["volumes"]["share"] = {"driver_opts": {"type": "nfs"}, "labels": ["a"]}
     typo = {
@@ -284,10 +284,41 @@ def test_unsupported_options_stop_only_new_mounts(app):
         "consistency": "cached",
     }
     app.define(volumes, a={"volumes": [typo, "share:/share:z"]})
-    assert re.findall(r"(?m)^  .*\.(\w+)$", app.rejects()) == ["readonly", "driver_opts"]
+    assert re.findall(r"\.(\w+): not imported", app.rejects()) == ["readonly", "driver_opts"]
     app.define(volumes, a={"volumes": [typo]})
     app.up("-ignore-mount-options")
+    assert "readonly" in app.rejects()
+
+
+def test_a_field_that_is_not_honored_stops_every_deployment_but_no_redeployment(app):
+    app.define(a={"umask": "0077"})
+    line = 'x-nomadpy-accept: ["services.a.umask"]'
+    for command in (["up"], ["stack", "deploy"], ["import", "-apply", "compose", "compose.yaml"]):
+        assert line in app.rejects(command=command)
+    with pytest.raises(CliError, match=re.escape(line)):
+        plan_pasted(app.api, app.name, (app.directory / "compose.yaml").read_text(), "")
+    app.up("-accept", "umask")
+    app.cli("stack", "env", "set", app.name, "UNUSED=1")
+    app.cli("stack", "redeploy", "-dry-run", app.name)
+    app.define({"x-nomadpy-accept": ["services.a.umask"]}, a={"umask": "0077"})
     app.up()
+
+
+def test_stack_deploy_gives_a_service_without_a_limit_the_same_memory_as_up(app):
+    app.define(a={})
+    sizes = []
+    for command in (["up"], ["stack", "deploy"]):
+        app.cli(*command, "-detach")
+        [task] = app.api.get(f"/v1/job/{app.name}-a")["TaskGroups"][0]["Tasks"]
+        sizes.append((task["Resources"]["MemoryMB"], task["Config"].get("memory_hard_limit")))
+    assert sizes == [(1024, None)] * 2
+
+
+def test_run_rejects_a_job_that_forbids_manual_runs(app):
+    triggers = {"manual": False, "schedule": ["0 3 * * *"]}
+    app.define({"jobs": {"j": {"image": "app", "pull_policy": "always", "triggers": triggers}}})
+    app.up()
+    assert "triggers.manual: false" in app.cli("stack", "run", app.name, "j", status=1)
 
 
 def test_a_subpath_from_a_variable_cannot_swap_or_expose_data(app):
@@ -823,12 +854,11 @@ def test_an_edit_of_a_releases_values_names_the_command_that_works(app):
 
 
 def test_up_reports_each_remark_once(app):
-    app.define(a={"blkio_nonsense": 1})
-    assert "blkio_nonsense" in app.up()
-    assert "blkio_nonsense" not in (output := app.up())
+    app.define(a={"blkio_config": {"weight": 10}})
+    assert "blkio_config" in app.up()
+    assert "blkio_config" not in (output := app.up())
     assert "Earlier findings" in output
-    assert "blkio_nonsense" in app.cli("up", "-dry-run")
-    assert "blkio_nonsense" in app.cli("up", "-strict", status=1)
+    assert "blkio_config" in app.cli("up", "-dry-run")
 
 
 @pytest.mark.parametrize(
