@@ -137,14 +137,12 @@ def check_hosts(get: Get) -> Iterator[Finding]:
         )
 
 
-def _check_alerts(get: Get, *, is_limited: bool = False) -> Iterator[Finding]:
-    """Alerts are warnings here, so that one team's failing job does not fail the check of a host.
+def check_alerts(get: Get, *, is_limited: bool = False) -> Iterator[Finding]:
+    """Report each alert that is not silenced. A critical one fails.
 
     is_limited: whether the token lacks some permissions. The servers leave out the alerts that it cannot read.
     """
     response = get("/v1/alerts?namespace=*")
-    if response.status in (404, 501):
-        return  # The agent is older than alerts.
     if response.status != 200 or (alerts := _json(response)) is None:
         yield Finding(
             "alerts",
@@ -157,7 +155,7 @@ def _check_alerts(get: Get, *, is_limited: bool = False) -> Iterator[Finding]:
     for alert in firing:
         yield Finding(
             "alerts",
-            "warn",
+            "fail" if alert["Severity"] == "critical" else "warn",
             f"{alert['Subject']} ({alert['Severity']}): {alert['Cause']}",
             alert["NextStep"],
         )

@@ -91,7 +91,7 @@ class Jobs(Kind):
         ]
 
     def is_due(self, item: Item) -> bool:
-        """Start a job that an earlier run copied with -stopped, unless it has already run in this cluster."""
+        """Start a job that an earlier run copied as stopped, unless it has already run in this cluster."""
         if item.wanted["Stop"] or not (item.present and item.present["Stop"]):
             return False
         versions = self.setting.target.get(f"{self.place(item)}/versions", item.query)["Versions"]
@@ -113,7 +113,7 @@ class Jobs(Kind):
             return "starting a batch job would repeat its work"
         if keeps_data(job):
             return "it has volumes or a sticky disk. Move the data, then run `nomadpy job start`"
-        return "-stopped" if self.setting.stopped else ""
+        return "it would run in both clusters. Move it with -move" if self.setting.stopped else ""
 
     def _validate(self, item: Item, job: Json) -> None:
         response = self.setting.target.put("/v1/validate/job", {"Job": job}, item.query)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -15,6 +16,7 @@ from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.gotime import to_ns
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.postgres import control, members, record, sessions, urls
 from nomadpy.postgres.record import APP, SECOND_LOGIN, Account, Database, Login, put_variable
 from nomadpy.runtime.printable import in_sentence, one_line
@@ -45,6 +47,9 @@ def attach(client: Client, name: str, jobs: list[str], wanted: Attachment) -> No
     for job, variable in stored.items():
         if not wanted.overwrite and _conflicts(variable.items or {}, item, database, wanted):
             raise CliError(f'Job "{job}" has another {item}. Add -replace, or choose an -item.')
+    texts = (text for variable in stored.values() for text in (variable.items or {}).values())
+    if not (wanted.account or any(map(urls.parse, texts))):
+        _check_unshared(client, database, jobs)
     if wanted.account:
         provide_account(client, database, wanted.account)
     plans = {job: plan_items(v.items or {}, item, database, wanted) for job, v in stored.items()}
@@ -58,6 +63,40 @@ def attach(client: Client, name: str, jobs: list[str], wanted: Attachment) -> No
         client.report(f'Job "{job}" can connect, and has {names} in the variable nomad/jobs/{job}.')
         for key in stranded:
             client.warn(one_line(f'Warning: {key} of job "{job}" still leads to another database.'))
+
+
+def _check_unshared(client: Client, database: Database, jobs: list[str]) -> None:
+    """Two applications in one SQL database would migrate each other's tables."""
+    stacks = {}
+    for job in (*database.attached_jobs, *jobs):
+        document = find(client, f"/v1/job/{job}") or {}
+        stacks[job] = (document.get("Meta") or {}).get(STACK_KEY, "")
+    users = []
+    for job in database.attached_jobs:
+        items = view(Variable, find(client, f"/v1/var/nomad/jobs/{job}") or {}).items or {}
+        if any(url.account == APP for _, url in urls.of_database(items, database)):
+            users.append(job)
+    if stranger := first_stranger(jobs, users, stacks):
+        raise CliError(
+            f'Job "{users[0]}" already uses the SQL database "{APP}" of "{database.name}". To give "{stranger}" '
+            f"its own, add -database NAME. To share the same tables, add -database {APP}."
+        )
+
+
+def first_stranger(jobs: list[str], users: list[str], stacks: Mapping[str, str]) -> str:
+    """Return a job that is not known to belong to the same application as one of `users`, or "". Pure.
+
+    stacks: each job's stack, or "" if it has none or is not deployed. A stack's jobs are named STACK-SERVICE.
+    """
+
+    def is_related(job: str, user: str) -> bool:
+        if stacks[job] and stacks[user]:
+            return stacks[job] == stacks[user]
+        stack = stacks[job] or stacks[user] or job.rpartition("-")[0]
+        return bool(stack) and all(name.startswith(f"{stack}-") for name in (job, user))
+
+    strangers = (job for job in jobs if not any(is_related(job, user) for user in users))
+    return next(strangers, "") if users else ""
 
 
 def plan_items(

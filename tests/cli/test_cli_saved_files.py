@@ -26,18 +26,17 @@ def test_variables_from_windows_files_work(
     assert (agent.tokens[0], agent.requests[0][1]["namespace"]) == ("abc", "shop")
 
 
-def test_a_misspelled_limit_in_json_gets_a_warning(
+def test_a_misspelled_limit_in_json_is_rejected(
     tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "quota.json"
     file.write_text(
         '{"name": "q", "ModifyIndex": 7, "Limits": [{"RegionLimit": {"cpu": 5, "Memory": 9, "NUMA": null}}]}'
     )
-    with fake_agent({"PUT /v1/quota": None}, monkeypatch):
-        status, out, err = run(capsys, "quota", "apply", str(file))
-    assert (status, err.count("ignoring unknown key")) == (0, 1)
-    assert 'ignoring unknown key "Memory". Valid keys: CPU, Cores, MemoryMB' in err
-    assert '"q"' in out
+    with fake_agent({"PUT /v1/quota": None}, monkeypatch) as agent:
+        status, _, err = run(capsys, "quota", "apply", str(file))
+    assert (status, agent.requests) == (1, [])
+    assert 'unknown key "Memory". Valid keys: CPU, Cores, MemoryMB' in err
 
 
 def test_the_keys_of_a_node_pool_match_in_any_case(

@@ -155,7 +155,7 @@ def test_an_interrupted_restore_is_finished_and_a_failed_one_is_undone(team):
     team.run(f"{restore} copy")
     assert team.rows("orders", "copy") == list(range(1, 1001))
     assert "host-volume-delete" in team.run("postgres delete -data -yes copy", fails=True)
-    team.run("postgres attach copy reports")  # Requires that it still runs.
+    team.run("postgres attach -database app copy reports")  # Requires that it still runs.
     team.run("postgres delete copy")
     team.run("postgres create copy")
     assert team.rows("orders", "copy") == list(range(1, 1001))

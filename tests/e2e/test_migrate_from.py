@@ -125,6 +125,9 @@ def test_a_dry_run_predicts_the_copy_and_a_second_copy_changes_nothing(
     assert new.any_api.get("/v1/var/app/4", namespace="shop")["Items"] == {"password": SECRET}
     assert new.any_api.get("/v1/acl/role/name/readers")["Policies"] == [{"Name": "read"}]
     stopped = {row["ID"]: row["Stop"] for row in new.any_api.get("/v1/jobs", namespace="shop")}
+    assert stopped == dict.fromkeys(["web", "etl", "db", "once?#é"], True)
+    assert migrate(*words, "-start").status == 0
+    stopped = {row["ID"]: row["Stop"] for row in new.any_api.get("/v1/jobs", namespace="shop")}
     assert stopped == {"web": False, "etl": False, "db": True, "once?#é": True}
     new.command(new.servers[0], "job", "start", "-namespace=shop", "db")
     assert new.any_api.get("/v1/job/db", namespace="shop")["Status"] == "running"

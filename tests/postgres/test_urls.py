@@ -4,7 +4,7 @@ import pytest
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.postgres import record
-from nomadpy.postgres.access import Attachment, _conflicts, plan_items
+from nomadpy.postgres.access import Attachment, _conflicts, first_stranger, plan_items
 from nomadpy.postgres.record import Account, Login
 from nomadpy.postgres.urls import ITEM, REPLICA_ITEM
 
@@ -60,3 +60,14 @@ def test_a_revoked_password_leaves_the_record():
     revoked = db.app_password
     db.set_account("app", Account(Login("app_alt")))
     assert revoked not in repr(db)
+
+
+def test_only_jobs_of_one_application_share_the_default_database_without_asking():
+    stacks = {"shop-web": "shop", "shop-eu-web": "shop-eu", "shop-worker": "", "blog-web": ""}
+    stacks |= {"blog-cron": "", "reports": "", "billing": ""}
+    assert first_stranger(["reports"], [], stacks) == ""
+    assert first_stranger(["shop-worker"], ["shop-web"], stacks) == ""
+    assert first_stranger(["blog-cron"], ["blog-web"], stacks) == ""
+    assert first_stranger(["shop-worker", "blog-web"], ["shop-web"], stacks) == "blog-web"
+    assert first_stranger(["shop-eu-web"], ["shop-web"], stacks) == "shop-eu-web"
+    assert first_stranger(["reports"], ["billing"], stacks) == "reports"

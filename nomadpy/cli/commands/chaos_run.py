@@ -120,7 +120,9 @@ def _add_saved_options(call: Call) -> bool:
         is_subset = "require" in saved and not SELECTION.isdisjoint(given)
         given.update(saved, f=paths)
     elif paths and os.path.lexists(misnamed := path.removesuffix(".yaml") + ".yml"):
-        warn(f"Warning: {misnamed} is not read. Rename it to {FILE_NAME}.")
+        raise UsageError(
+            f"The test would run without the checks in {misnamed}. Rename it to {FILE_NAME}."
+        )
     elif call.operands and os.path.lexists(FILE_NAME):
         warn(f"Warning: {FILE_NAME} is not read when you name a stack or job.")
     if has_exceptions and not (call.options.on("preview") or explores(call)):

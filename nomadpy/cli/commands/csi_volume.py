@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import CliError, ignoring_status
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many
@@ -86,6 +87,15 @@ def write(call: Call, volume: dict[str, Any], *, create: bool) -> int:
     if not volume["ID"]:
         raise CliError('The specification needs an id, such as: id = "database"')
     query = {} if call.client.settings.namespace else {"namespace": volume.get("Namespace")}
+    if (
+        create
+        and volume.get("ExternalID")
+        and not find(call.client, _path(volume["ID"]), query.get("namespace"))
+    ):
+        raise CliError(
+            "external_id names existing storage, but this command would create an empty volume. "
+            "Use `nomadpy volume register`, or remove external_id."
+        )
     path = _path(volume["ID"]) + ("/create" if create else "")
     action = "creating volume" if create else "registering volume"
     created = call.client.put(path, {"Volumes": [volume]}, query, doing=action)["Volumes"][0]
@@ -93,8 +103,6 @@ def write(call: Call, volume: dict[str, Any], *, create: bool) -> int:
         say(f'Volume "{created["ID"]}" updated (capacity {size(created["Capacity"])})')
     elif create:
         say(f"Created external volume {created['ExternalID']} with ID {created['ID']}")
-        if volume.get("ExternalID") not in (None, "", created["ExternalID"]):
-            warn("external_id was ignored. To use existing storage, run `nomadpy volume register`.")
     else:
         say(f'Volume "{created["ID"]}" registered')
     return 0

@@ -16,11 +16,11 @@ from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
-from nomadpy.cli.core.flags import many
+from nomadpy.cli.core.flags import Flag, many
 from nomadpy.cli.core.output import now_ns, say
 from nomadpy.doctor.cluster import (
     Response,
-    _check_alerts,
+    check_alerts,
     check_cluster,
     check_grants,
     check_hosts,
@@ -48,12 +48,16 @@ REQUEST_TIMEOUT_S = 15.0
     "is one.\n\n"
     "On a client, it also sends test packets from running tasks to the node's DNS server, and from "
     "the tasks and the host to other nodes.\n\n"
-    "The exit code is 1 if a check fails. Warnings do not affect it.",
+    "The exit code is 1 if a check fails or a critical alert is firing. Warnings do not affect it.",
     flags=(
         many(
             "config",
             "The agent's configuration file or directory. Can be repeated. Defaults to /etc/nomadpy or ~/.nomadpy/config.",
             "path",
+        ),
+        Flag(
+            "ignore-alerts",
+            "Leave out the cluster's alerts, which may be about other hosts or about jobs.",
         ),
         JSON,
     ),
@@ -62,6 +66,8 @@ REQUEST_TIMEOUT_S = 15.0
 def doctor(call: Call) -> int:
     """Check this host and its cluster for problems."""
     findings = list(dict.fromkeys(_findings(call)))
+    if call.options.on("ignore-alerts"):
+        findings = [finding for finding in findings if finding.check != "alerts"]
     report = [
         {key.title(): value for key, value in finding._asdict().items()} for finding in findings
     ]
@@ -192,7 +198,7 @@ def _cluster(settings: Settings, fix: str) -> Iterator[Finding]:
         yield from check_hosts(get)
         yield from check_grants(get)
         yield from check_open_ports(get)
-        yield from _check_alerts(get, is_limited=403 in statuses)
+        yield from check_alerts(get, is_limited=403 in statuses)
     except CliError as error:
         message, _, advice = str(error).partition("\n")
         if settings.address.startswith("https:") and not settings.client_cert:

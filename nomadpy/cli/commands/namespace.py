@@ -9,7 +9,7 @@ from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, ignoring_status
 from nomadpy.cli.commands import namespace_team
 from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
-from nomadpy.cli.core.flags import Flag, text
+from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.id_lookup import find_by_name, name_table
 from nomadpy.cli.core.output import pairs, say, say_json, section, warn
 from nomadpy.cli.files.spec_file import Field, Part, Schema, number, read_spec, texts, truth
@@ -106,7 +106,7 @@ def apply(call: Call) -> int:
     values, operand = call.options.given, call.operand()
     if operand == "-" or os.path.isfile(operand):
         if any(flag in values for flag in ("quota", "description", "shared-with")):
-            warn(
+            raise UsageError(
                 "-quota, -description, and -shared-with cannot be used with a specification file. Set them in the file instead."
             )
         namespace = read_spec(operand, SCHEMA)

@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.output import warn
 from nomadpy.cli.files.spec_values import size_in_bytes
 from nomadpy.local.text_input import read_file, read_json, with_numbers
 from nomadpy.runtime.printable import one_line
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from nomadpy.hcl.config_parser import Part as Braces
 
 Spec = dict[str, Any]
-_API_ONLY = frozenset({"createindex", "modifyindex", "hash"})
+_API_ONLY = frozenset({"createindex", "modifyindex", "hash", "historystart"})
 """Lowercase keys that appear in API responses but never in HCL files."""
 
 
@@ -116,7 +115,7 @@ def _json_spec(raw: Spec, schema: Schema, name: str) -> Spec:
 
 
 def _json_object(raw: Spec, part: Part, name: str) -> Spec:
-    """Normalize known keys to the API's capitalization, and warn about unknown keys that have a value."""
+    """Normalize known keys to the API's capitalization, and reject unknown keys that have a value."""
     fields = [*part.fields.values(), *([Field(part.label, text)] if part.label else [])]
     by_key = {field.wire.lower(): field for field in fields}
     spec: Spec = {}
@@ -124,7 +123,7 @@ def _json_object(raw: Spec, part: Part, name: str) -> Spec:
         known = by_key.get(key.lower())
         if known is None and value and key.lower() not in _API_ONLY:
             names = ", ".join(field.wire for field in fields)
-            warn(one_line(f'{name}: ignoring unknown key "{key}". Valid keys: {names}.'))
+            raise CliError(one_line(f'{name}: unknown key "{key}". Valid keys: {names}.'))
         spec[known.wire if known else key] = _json_value(value, known, name)
     return spec
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nomadpy.doctor.cluster import _check_alerts
+from nomadpy.doctor.cluster import check_alerts
 from tests.support.cli.faking import fake_agent, run
 from tests.support.webhook_receiver import receiving
 
@@ -24,7 +24,7 @@ ALERT = {
 
 @pytest.mark.parametrize(
     ("changes", "code", "status"),
-    [({}, 2, "warn"), ({"ClearTime": 1}, 0, "ok"), ({"SilencedUntil": 1}, 0, "ok")],
+    [({}, 2, "fail"), ({"ClearTime": 1}, 0, "ok"), ({"SilencedUntil": 1}, 0, "ok")],
 )
 def test_only_firing_alerts_count(changes, code, status, monkeypatch, capsys):
     alerts = [ALERT | changes]
@@ -36,7 +36,7 @@ def test_only_firing_alerts_count(changes, code, status, monkeypatch, capsys):
     assert output.endswith(
         recovering if "ClearTime" in changes else "\n  It is full\n  Free up space.\n"
     )
-    (finding,) = _check_alerts(lambda _: SimpleNamespace(status=200, body=json.dumps(alerts)))
+    (finding,) = check_alerts(lambda _: SimpleNamespace(status=200, body=json.dumps(alerts)))
     assert finding.status == status
 
 

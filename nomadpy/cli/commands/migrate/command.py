@@ -13,7 +13,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.migrate.move import MOVE_FLAGS, move_options, run_move, show_differences
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.output import each_line, say, section, table, warn
+from nomadpy.cli.core.output import each_line, say, section, table
 from nomadpy.migration import consul_kv, consul_services
 from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
 from nomadpy.migration.kinds import Setting
@@ -28,6 +28,7 @@ _ADDRESS = re.compile(
 _KIND_NAMES = [kind.name for kind in KINDS]
 _NOMAD_ONLY_FLAGS = (
     "stopped",
+    "start",
     "move",
     "scheduler-config",
     "tokens",
@@ -53,16 +54,17 @@ _ADVICE_FOR_SOURCE = {
     "migrate-from [options] <address>",
     "Copy node pools, quotas, namespaces, policies, roles, auth methods, binding rules, variables, host "
     "volumes, and jobs from a running Nomad cluster.\n\n"
-    "Only -move modifies the source cluster. Service and periodic jobs will run in both clusters unless "
-    "you use -stopped or -move. The general options apply to the destination cluster.\n\n"
+    "Only -move modifies the source cluster. Jobs are copied as stopped, so that none runs in both "
+    "clusters; start each with -move. The general options apply to the destination cluster.\n\n"
     "With -consul-kv, the address is a Consul agent instead, and its KV store is copied into one "
     "namespace.\n\n"
     "The exit code is 2 if any object could not be copied, or if a move went back. The report gives the reason.",
     flags=(
         Flag("dry-run", "Report what would be copied without making changes."),
+        Flag("stopped", "Copy jobs without starting them. This is the default."),
         Flag(
-            "stopped",
-            "Copy jobs without starting them. To start them later, rerun the command without this flag.",
+            "start",
+            "Also start the services and schedules that have no data. They run in both clusters until you stop the old ones.",
         ),
         Flag("overwrite", "Replace existing objects that differ from the source."),
         Flag(
@@ -131,6 +133,8 @@ def migrate_from(call: Call) -> int:
     options = call.options
     only = [name for value in options.many("only") for name in value.split(",")]
     move = move_options(options, only)
+    if options.on("start") and options.on("stopped"):
+        raise UsageError("-start cannot be used with -stopped")
     if options.on("consul-kv"):
         return _copy(call, _consul_keys(call), [])
     if unknown := [name for name in only if name not in _KIND_NAMES]:
@@ -150,7 +154,7 @@ def migrate_from(call: Call) -> int:
         namespace=namespace,
         dry_run=options.on("dry-run"),
         overwrite=options.on("overwrite"),
-        stopped=options.on("stopped"),
+        stopped=not options.on("start"),
         consul_services=options.on("consul-services"),
         nodes=nodes,
         vault=_open_vault(call, only),
@@ -314,11 +318,3 @@ def _report(call: Call, outcomes: list[Outcome]) -> None:
         if dry_run
         else f"\n{summary}."
     )
-    if any(
-        (outcome.kind, outcome.result) == ("job", "created")
-        and not any(note.startswith("not started") for note in outcome.notes)
-        for outcome in outcomes
-    ):
-        warn(
-            "Warning: Without -stopped, copied jobs run in both clusters until you stop the old ones."
-        )

@@ -41,7 +41,7 @@ def move_options(options: Options, only: Sequence[str]) -> MoveOptions | None:
             if flag.name in options.given:
                 raise UsageError(f"-{flag.name} requires -move")
         return None
-    for name in ("stopped", "json", "t"):
+    for name in ("stopped", "start", "json", "t"):
         if name in options.given:
             raise UsageError(f"-{name} cannot be used with -move")
     if options.on("keep-edits") and options.on("overwrite"):
