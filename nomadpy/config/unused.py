@@ -36,7 +36,6 @@ REASONS: dict[str, str] = {
     "acl.role_ttl": _ACL_REASON,
     "addresses.serf": _GOSSIP,
     "advertise.serf": _GOSSIP,
-    "autopilot": "autopilot is configured through the API",
     "autopilot.disable_upgrade_migration": _ENTERPRISE,
     "autopilot.enable_custom_upgrades": _ENTERPRISE,
     "autopilot.enable_redundancy_zones": _ENTERPRISE,

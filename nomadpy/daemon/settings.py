@@ -14,7 +14,8 @@ from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.integrations.identities import identity_settings
 from nomadpy.config.model import Config
 from nomadpy.config.server_options import ServerOptions
-from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.hcl.durations import format_duration
+from nomadpy.models.cluster.operator import AutopilotConfiguration, PreemptionConfig
 from nomadpy.raft.config import RaftConfig
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.kernel.settings import (
@@ -90,6 +91,7 @@ def server_settings(
         batch_eval_gc_s=server.batch_eval_gc_threshold / 1e9,
         job_gc_s=server.job_gc_threshold / 1e9,
         node_gc_s=server.node_gc_threshold / 1e9,
+        keeps_lost_nodes="server.node_gc_threshold" not in config.origins,
         deployment_gc_s=server.deployment_gc_threshold / 1e9,
         root_key_gc_interval_s=server.root_key_gc_interval / 1e9,
         root_key_gc_s=server.root_key_gc_threshold / 1e9,
@@ -110,6 +112,13 @@ def server_settings(
         memory_oversubscription=scheduler.memory_oversubscription_enabled,
         reject_job_registration=scheduler.reject_job_registration,
         pause_eval_broker=scheduler.pause_eval_broker,
+        autopilot=AutopilotConfiguration(
+            cleanup_dead_servers=config.autopilot.cleanup_dead_servers,
+            last_contact_threshold=format_duration(config.autopilot.last_contact_threshold),
+            max_trailing_logs=config.autopilot.max_trailing_logs,
+            min_quorum=config.autopilot.min_quorum,
+            server_stabilization_time=format_duration(config.autopilot.server_stabilization_time),
+        ),
         preemption=PreemptionConfig(
             system_scheduler_enabled=preemption.system_scheduler_enabled,
             sys_batch_scheduler_enabled=preemption.sysbatch_scheduler_enabled,

@@ -359,7 +359,10 @@ JOB_HEALTH: TableSpec[JobKey, HealthRecord] = TableSpec(
     indexes={"top_level": lambda row: not row.parent_id or None},
 )
 HEALTH_NOTIFICATIONS: TableSpec[int, HealthNotification] = TableSpec(
-    "health_notifications", key_type=int, row_type=HealthNotification
+    "health_notifications",
+    key_type=int,
+    row_type=HealthNotification,
+    indexes={"subject": attrgetter("subject")},
 )
 """The events that the health webhook has not accepted yet, by sequence number."""
 HEALTH_WEBHOOK: TableSpec[str, WebhookCounters] = TableSpec(

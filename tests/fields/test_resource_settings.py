@@ -219,6 +219,19 @@ def test_a_new_cluster_can_start_with_scheduling_paused(tmp_path):
         agent.until(lambda: agent.allocs("job"), "a placement")
 
 
+def test_a_new_cluster_starts_with_its_autopilot_block(tmp_path):
+    block = {
+        "cleanup_dead_servers": False,
+        "last_contact_threshold": "1s",
+        "max_trailing_logs": 9,
+        "min_quorum": 3,
+        "server_stabilization_time": "30s",
+    }
+    with real_agent(tmp_path, {f"autopilot.{key}": value for key, value in block.items()}) as agent:
+        stored = agent.get("/v1/operator/autopilot/configuration")
+        assert {key: stored[key.title().replace("_", "")] for key in block} == block
+
+
 def test_a_node_that_is_short_of_memory_takes_no_work(tmp_path):
     settings = {"client.pressure.memory": 0.01, "client.pressure.relief": 0}
     with real_agent(tmp_path, settings) as agent:

@@ -110,6 +110,11 @@ class HealthNotification(Wire, frozen=True, kw_only=True):
     previous_state: str = ""
     health: JobHealth = JobHealth()
 
+    @property
+    def subject(self) -> tuple[str, str, bool]:
+        """What a later event supersedes it for: its job, or the children of its parent."""
+        return self.namespace, self.parent_id or self.job_id, bool(self.parent_id)
+
 
 class WebhookCounters(Wire, frozen=True, kw_only=True):
     """The number of webhook events ever queued, and how many of those a full backlog dropped."""

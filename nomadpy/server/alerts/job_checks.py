@@ -37,6 +37,7 @@ _MEMORY_WAITS_S = {
 }
 """Pressure must show in two of a host's reports, which are 30 seconds apart."""
 _LATE_NS = 5 * MINUTE
+_WEBHOOK_DELAY_NS = 300 * 10**9
 
 
 def health(facts: Facts) -> Results:
@@ -242,6 +243,18 @@ def channels(facts: Facts) -> Results:
                 f"Fix the receiver or replace the channel, then run `{test}`.",
                 wait_s=300,
             )
+
+
+def health_webhook(facts: Facts) -> Results:
+    """Report a receiver that has stopped accepting events."""
+    queue = facts.state.rows(schema.HEALTH_NOTIFICATIONS)
+    oldest = next(iter(values(queue)), None)
+    if oldest is not None and facts.now_ns - oldest.time > _WEBHOOK_DELAY_NS:
+        yield Condition("channel-failing", "health-webhook").problem(
+            "warning",
+            "The health webhook has not accepted an event for five minutes",
+            "Fix the receiver. The leader's log has the error.",
+        )
 
 
 def missing_channels(facts: Facts) -> Results:

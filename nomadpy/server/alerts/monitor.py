@@ -66,6 +66,7 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     request_checks.ingress_errors: None,
     request_checks.slow_requests: None,
     job_checks.missing_channels: schema.RUN_NOTICES,
+    job_checks.health_webhook: None,
     job_checks.channels: schema.ALERT_CHANNELS,
 }
 """A check that scans a table runs when that table or the results of pings have changed, and every RECHECK_S. The others run in every round.

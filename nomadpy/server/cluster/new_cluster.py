@@ -19,7 +19,6 @@ from nomadpy.server.access.keyring.key_rotation import KeyRotation
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.state.reads import DEFAULT_AUTOPILOT
 from nomadpy.state.tables.node_subnets import cluster_network
 
 log = logs.get(__name__)
@@ -67,7 +66,7 @@ class NewCluster(Duty):
         ):
             await core.propose(ClusterNetworkSet(config=network, cas=0))
         if snapshot.autopilot_config().create_index == 0:
-            await core.propose(AutopilotConfigSet(config=DEFAULT_AUTOPILOT, cas=None))
+            await core.propose(AutopilotConfigSet(config=core.settings.autopilot, cas=None))
         if snapshot.scheduler_config().create_index == 0:
             config = SchedulerConfiguration(
                 scheduler_algorithm=core.settings.scheduler_algorithm,

@@ -10,9 +10,10 @@ from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.identities import IdentitySettings
 from nomadpy.config.server_options import ServerOptions
 from nomadpy.fsm.formats import OWN, Formats
-from nomadpy.models.cluster.operator import PreemptionConfig
+from nomadpy.models.cluster.operator import AutopilotConfiguration, PreemptionConfig
 from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
+from nomadpy.state.reads import DEFAULT_AUTOPILOT
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")
 _BLOCK = Server()
@@ -106,7 +107,7 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     whether new nodes need a token (none, warn or strict) and its lifetime.
 
     Scheduling: `scheduler_algorithm`, `preemption`, `memory_oversubscription`,
-    `reject_job_registration` and `pause_eval_broker` apply only at bootstrap. `fair_share`
+    `reject_job_registration`, `pause_eval_broker` and `autopilot` apply only at bootstrap. `fair_share`
     orders namespaces by weight (weighted), by cluster usage (dominant), or not at all
     (priority). `autoscaler` None disables scaling policies.
 
@@ -156,6 +157,8 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     batch_eval_gc_s: float = _BLOCK.batch_eval_gc_threshold / 1e9
     job_gc_s: float = _BLOCK.job_gc_threshold / 1e9
     node_gc_s: float = _BLOCK.node_gc_threshold / 1e9
+    keeps_lost_nodes: bool = False
+    """Whether a node that went down unexpectedly stays, with its alert, until an operator removes it."""
     deployment_gc_s: float = _BLOCK.deployment_gc_threshold / 1e9
     root_key_gc_interval_s: float = _BLOCK.root_key_gc_interval / 1e9
     root_key_gc_s: float = _BLOCK.root_key_gc_threshold / 1e9
@@ -168,6 +171,7 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     memory_oversubscription: bool = False
     reject_job_registration: bool = False
     pause_eval_broker: bool = False
+    autopilot: AutopilotConfiguration = DEFAULT_AUTOPILOT
     plan_rejection_threshold: int = 0
     plan_rejection_window_s: float = _BLOCK.plan_rejection_tracker.node_window / 1e9
     fair_share: str = _BLOCK.fair_share.mode

@@ -30,7 +30,7 @@ from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS, is_awaite
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-from nomadpy.models.nodes.node import Node, has_left
+from nomadpy.models.nodes.node import Node, has_left, is_drained, is_rebooting
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.stacks.variables import restore_path
@@ -190,12 +190,14 @@ def collect(
         and all(_has_finished(a) for a in snapshot.allocs_by_deployment(d.id))
         and (force or (d.namespace, d.job_id) in deleted_jobs or not _explains_history(snapshot, d))
     ]
+    present = {(n.name, n.http_addr) for n in snapshot.nodes() if n.status == "ready"}
     nodes = [
         n.id
         for n in snapshot.nodes()
         if n.status in ("down", "disconnected")
         and old(n.status_updated_at * 1_000_000_000, kept_s := _node_gc_s(snapshot, n, settings))
         and is_confirmed(kept_s)
+        and (force or not (settings.keeps_lost_nodes and _is_missed(n, present)))
         and all(_has_finished(a) or is_unreplaced(a) for a in snapshot.allocs_by_node(n.id))
     ]
     tokens = [
@@ -219,6 +221,13 @@ def collect(
             if t.expires_ns <= now_ns
         ),
     )
+
+
+def _is_missed(node: Node, present: set[tuple[str, str]]) -> bool:
+    """Whether a down node was neither retired nor reinstalled. Collecting it would end its alert, although nothing was fixed."""
+    if has_left(node) or (is_drained(node) and not is_rebooting(node)):
+        return False
+    return (node.name, node.http_addr) not in present
 
 
 def _node_gc_s(snapshot: Snapshot, node: Node, settings: ServerSettings) -> float:

@@ -18,6 +18,7 @@ from nomadpy.server.kernel.web import WebReply
 from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state import schema
+from nomadpy.state.engine.table import values
 from tests.support.server.server_world import World, job, running
 
 
@@ -67,7 +68,7 @@ async def test_each_change_of_state_is_sent_once_and_in_order() -> None:
 
 
 @pytest.mark.slow
-async def test_a_full_backlog_drops_the_oldest_events_and_counts_them() -> None:
+async def test_a_full_backlog_raises_an_alert_and_delivers_every_jobs_state() -> None:
     async with hooked(max_backlog=3) as (world, receiver):
         receiver.status = 500
         for number in range(5):
@@ -75,20 +76,26 @@ async def test_a_full_backlog_drops_the_oldest_events_and_counts_them() -> None:
             await world.health_recorded()
         await asyncio.sleep(600)
         assert 10 < receiver.attempts < 20, "retries back off to one per minute"
-        assert world.state.rows(schema.HEALTH_WEBHOOK).get(schema.ONLY).dropped == 2
+        assert "health-webhook" in [row.subject for row in values(world.state.rows(schema.ALERTS))]
         receiver.status = 200
         await world.until(
             lambda: not len(world.state.rows(schema.HEALTH_NOTIFICATIONS)), seconds=90
         )
-        assert [event["JobID"] for event in receiver.events] == ["idle-2", "idle-3", "idle-4"]
+        assert [event["JobID"] for event in receiver.events] == [f"idle-{n}" for n in range(5)]
 
 
-async def test_a_full_queue_keeps_its_newest_events() -> None:
+async def test_a_full_queue_keeps_the_newest_event_of_each_job() -> None:
     async with running() as world:
-        for number in range(5):
-            change = HealthChange(record=HealthRecord(job_id=f"j{number}"), event_id=str(number))
+        for number, name in enumerate(["quiet", *["flapping"] * 9]):
+            stored = world.state.rows(schema.JOB_HEALTH).get(("default", name))
+            change = HealthChange(
+                record=HealthRecord(namespace="default", job_id=name),
+                replaces=stored.modify_index if stored else 0,
+                event_id=str(number),
+            )
             await world.leader.server.core.propose(JobHealthUpdate(changes=[change], max_backlog=3))
-        assert sorted(world.state.rows(schema.HEALTH_NOTIFICATIONS).keys()) == [3, 4, 5]
+        assert list(world.state.rows(schema.HEALTH_NOTIFICATIONS).keys()) == [1, 10]
+        assert world.state.rows(schema.HEALTH_WEBHOOK).get(schema.ONLY).dropped == 8
 
 
 async def test_a_change_that_is_proposed_twice_is_queued_once() -> None:
