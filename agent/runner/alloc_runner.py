@@ -429,6 +429,10 @@ class AllocRunner:
                 is_temporary = isinstance(cause, SetupError) and cause.recoverable
                 should_retry = self.resumed or (is_temporary and attempt < _ATTEMPTS)
                 if not should_retry or await self._stops_within(backoff.next_s()):
+                    if is_temporary and not should_retry:
+                        text = f"Failed to prepare the allocation in {attempt} attempts"
+                        now_ns = self._context.clock.now_ns()
+                        self._note(events.temporary(events.hook_message(now_ns, text)))
                     self._hooks.give_up(cause.message)
                     return False
                 attempt += 1
@@ -441,7 +445,9 @@ class AllocRunner:
 
     def say(self, message: str) -> None:
         """See HookedAlloc."""
-        event = events.hook_message(self._context.clock.now_ns(), message)
+        self._note(events.hook_message(self._context.clock.now_ns(), message))
+
+    def _note(self, event: TaskEvent) -> None:
         for runner in self.tasks.values():
             runner.post(messages.Note(event=event))
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import msgspec
+
 from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import TaskEvent
-from nomadpy.models.allocations.task_failure import CHILD_OOM_DETAIL
+from nomadpy.models.allocations.task_failure import CHILD_OOM_DETAIL, TEMPORARY_DETAIL
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.units import SECOND
 
@@ -43,6 +45,12 @@ def setup_failure(now_ns: int, error: str) -> TaskEvent:
 def hook_failed(now_ns: int, message: str) -> TaskEvent:
     """A setup step failed and may be retried."""
     return _event("Task hook failed", now_ns, message, {"message": message}, message=message)
+
+
+def temporary(event: TaskEvent) -> TaskEvent:
+    """Mark the event of a failed start, so that the servers retry work that has not run."""
+    details = {**(event.details or {}), TEMPORARY_DETAIL: "true"}
+    return msgspec.structs.replace(event, details=details)
 
 
 def hook_message(

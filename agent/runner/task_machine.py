@@ -65,6 +65,7 @@ class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of a task definition that the state machine needs. kill_timeout_ns is already capped by the client.
 
     group_delay_ns: the group's shutdown_delay, for restarts. Before a kill, the allocation waits for it once for all tasks.
+    tolerates_oom: the task succeeds by its exit code, even if one of its processes was killed for lack of memory.
     """
 
     restart_policy: RestartPolicy = RestartPolicy()
@@ -74,6 +75,7 @@ class TaskSpec(msgspec.Struct, frozen=True, kw_only=True):
     shutdown_delay_ns: int = 0
     restart_on_interruption: bool = True
     group_delay_ns: int = 0
+    tolerates_oom: bool = False
 
 
 class TaskRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -211,11 +213,11 @@ class TaskMachine:
                 message=message, recoverable=recoverable, by_driver=True
             ):
                 self._set(attempt=self.record.attempt + 1)
-                self._add(events.driver_failure(now_ns, message))
+                self._add_start_error(events.driver_failure(now_ns, message), recoverable)
                 return self._decide(now_ns, successful=False, recoverable=recoverable)
             case Phase.PREPARING, PrepareFailed(message=message, recoverable=recoverable):
                 failure = events.hook_failed if recoverable else events.setup_failure
-                self._add(failure(now_ns, message))
+                self._add_start_error(failure(now_ns, message), recoverable)
                 return self._decide(now_ns, successful=False, recoverable=recoverable)
             case Phase.LAUNCHING, Launched(handle=handle, network=network):
                 return self._on_started(handle, now_ns, network)
@@ -223,7 +225,10 @@ class TaskMachine:
                 message=message, recoverable=recoverable, remains=remains
             ):
                 self._set(launching=False, remains=remains or self.record.remains)
-                self._add(events.driver_failure(now_ns, message))
+                # A start that left something behind may have executed the command.
+                self._add_start_error(
+                    events.driver_failure(now_ns, message), recoverable and not remains
+                )
                 if self._kill is not None:
                     return self._finish_kill(now_ns)
                 return self._decide(now_ns, successful=False, recoverable=recoverable)
@@ -247,6 +252,9 @@ class TaskMachine:
                 return self._forget()
             case _:
                 return []
+
+    def _add_start_error(self, event: TaskEvent, is_temporary: bool) -> None:
+        self._add(events.temporary(event) if is_temporary else event)
 
     def _resume_delay(self, now_ns: int) -> list[Instruction]:
         """Wait out the rest of a restart delay that an earlier agent process began."""
@@ -302,7 +310,10 @@ class TaskMachine:
             self._note_restart(now_ns, 0, interruptions.RESTART_REASON)
             self.phase = Phase.WAITING
             return [*timer, *self._forget()]
-        return [*timer, *self._decide(now_ns, successful=result.successful, recoverable=True)]
+        # A pipeline such as `pg_dump | gzip` exits with 0 after losing its first process.
+        lost_process = result.child_oom_killed and not self.spec.tolerates_oom
+        successful = result.successful and not lost_process
+        return [*timer, *self._decide(now_ns, successful=successful, recoverable=True)]
 
     def _fail_interrupted(self, now_ns: int) -> list[Instruction]:
         reason = f'{interruptions.RESTART_REASON}, and on_interruption is "fail"'

@@ -49,6 +49,7 @@ from nomadpy.agent.services.certificates import CredentialsError
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.allocations.health_events import repeats_image_result
+from nomadpy.models.allocations.task_failure import TOLERATE_OOM_KEY
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.nodes.stats import TaskResourceUsage
@@ -701,6 +702,7 @@ class TaskRunner:
         policy = task.restart_policy or group.restart_policy
         has_services = group.services or any(member.services for member in group.tasks or ())
         job = self._setup.alloc.job
+        metas = (job.meta if job else None, group.meta, task.meta)
         return TaskSpec(
             restart_policy=policy or RestartPolicy(),
             restart_on_success=restarts.restarts_on_success(job.type if job else "", task),
@@ -711,6 +713,7 @@ class TaskRunner:
             group_delay_ns=(group.shutdown_delay or 0) if has_services else 0,
             restart_on_interruption=interruptions.policy_of(self._setup.alloc)
             != interruptions.FAIL,
+            tolerates_oom=any((meta or {}).get(TOLERATE_OOM_KEY) == "true" for meta in metas),
         )
 
 

@@ -57,7 +57,14 @@ from nomadpy.state.schema import (
     REGION_SERVERS,
     RESTORED,
 )
-from nomadpy.state.tables import leases, node_subnets, restored_locks, trust, unchecked_plugins
+from nomadpy.state.tables import (
+    leases,
+    node_subnets,
+    restored_locks,
+    restored_work,
+    trust,
+    unchecked_plugins,
+)
 from nomadpy.state.tables.csi import restored_tables as restored_attachments
 
 log = logs.get(__name__)
@@ -191,7 +198,7 @@ class StateMachine:
         command = entry.command
         state_handler = _WHOLE_STATE.get(type(command))
         if state_handler is not None:
-            return state_handler(self, index, command)
+            return state_handler(self, index, command, entry.now_ns)
         tx = self.store.transaction(index, entry.now_ns, type(command).__name__)
         try:
             with tx:
@@ -209,12 +216,14 @@ class StateMachine:
         self.store.advance(index)
         return error
 
-    def _stage_restore_part(self, index: int, part: commands.RestorePart) -> Applied | NomadError:
+    def _stage_restore_part(
+        self, index: int, part: commands.RestorePart, _now_ns: int
+    ) -> Applied | NomadError:
         self.store.advance(index)
         error = self._restoring.take(part)
         return Applied(index=index) if error is None else error
 
-    def _replace(self, index: int, command: commands.Restore) -> Applied | NomadError:
+    def _replace(self, index: int, command: commands.Restore, now_ns: int) -> Applied | NomadError:
         snapshot = self._restoring.finish(command)
         if isinstance(snapshot, Snapshot) and snapshot.index >= index:
             snapshot = InvalidRequestError(
@@ -231,10 +240,12 @@ class StateMachine:
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
         restored = Snapshot(index, _restored_tables(before, snapshot), indexes)
-        self.store.replace(restored_locks.keep_holders(before, restored), type(command).__name__)
+        restored = restored_locks.keep_holders(before, restored)
+        restored = restored_work.keep_progress(before, restored, now_ns)
+        self.store.replace(restored, type(command).__name__)
         return Applied(index=index)
 
-    def _checkpoint(self, index: int, _: commands.Checkpoint) -> Applied:
+    def _checkpoint(self, index: int, _: commands.Checkpoint, _now_ns: int) -> Applied:
         self.store.advance(index)
         if self.on_checkpoint is not None:
             extras = {
@@ -297,7 +308,7 @@ _HANDLERS = handlers_of(
     storage,
 )
 
-_WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any], Applied | NomadError]] = {
+_WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any, int], Applied | NomadError]] = {
     commands.RestorePart: StateMachine._stage_restore_part,
     commands.Restore: StateMachine._replace,
     commands.Checkpoint: StateMachine._checkpoint,

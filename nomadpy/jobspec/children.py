@@ -59,6 +59,18 @@ def relaunched(parent: Job, now_ns: int, random: str) -> Job:
     return _launch(parent, f"{parent.id}{RETRY}{now_ns // SECOND_NS}-{random}", now_ns)
 
 
+def is_launch(child: Job) -> bool:
+    """Whether a job is a launch of a schedule, or the retry of one."""
+    return child.id.startswith((child.parent_id + PERIODIC, child.parent_id + RETRY))
+
+
+def updated_launch(parent: Job, child: Job, now_ns: int) -> Job:
+    """Return a launch as its parent's current version defines it. A retry still skips the indexes that are done."""
+    return msgspec.structs.replace(
+        _launch(parent, child.id, now_ns), done_indexes=child.done_indexes
+    )
+
+
 def _launch(parent: Job, job_id: str, now_ns: int) -> Job:
     # A child that was not dispatched would look like another parameterized job, and never finish.
     rules = parent.parameterized_job if parent.dispatched else None

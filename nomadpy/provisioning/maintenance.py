@@ -21,6 +21,7 @@ from nomadpy.models.jobs.health import FAILED, FINISHED, STOPPED, JobHealth
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
 from nomadpy.models.nodes.node import (
+    IN_PLACE,
     REBOOT_DRAIN_KEY,
     Node,
     NodeListStub,
@@ -118,19 +119,24 @@ def should_drain(node: Node, nodes: Sequence[NodeListStub]) -> bool:
         == ("ready", "eligible", node.node_pool)
         for other in nodes
     )
-    return is_rebooting(node) or (has_target and node.scheduling_eligibility == "eligible")
+    return has_target and may_take_out(node)
+
+
+def may_take_out(node: Node) -> bool:
+    """Whether the node's eligibility is ours to change."""
+    return is_rebooting(node) or node.scheduling_eligibility == "eligible"
 
 
 @contextlib.contextmanager
-def drained(client: Client, node: Node) -> Iterator[None]:
-    """Start a drain that leaves local data and system jobs in place.
+def drained(client: Client, node: Node, *, in_place: bool = False) -> Iterator[None]:
+    """Start a drain that leaves local data and system jobs in place. in_place: move nothing, and only keep new work off the node.
 
     However the block ends, the node is eligible again, unless someone else has drained it in the meantime.
     """
     path = f"/v1/node/{node.id}/drain"
     request = {
         "DrainSpec": {"Deadline": 0, "IgnoreSystemJobs": True},
-        "Meta": {REBOOT_DRAIN_KEY: "true"},
+        "Meta": {REBOOT_DRAIN_KEY: IN_PLACE if in_place else "true"},
     }
 
     def restore() -> None:
@@ -165,6 +171,21 @@ def drain_problem(client: Client, node_id: str) -> str:
         "; ".join(waiting[:3])
         or "it is finishing the drain, which includes passing on a floating IP"
     )
+
+
+def batch_problem(client: Client, node_id: str) -> str:
+    """Return the batch work that a restart would cut short, or ""."""
+    names = [alloc.name for alloc in live_allocations(client, node_id) if _must_finish(alloc)]
+    return f"batch work has not finished: {', '.join(sorted(names)[:3])}" if names else ""
+
+
+def _must_finish(alloc: Allocation) -> bool:
+    """A sysbatch job that is not a run may be a Compose worker on every host, which never ends."""
+    if alloc.job is None:
+        return False
+    if alloc.job.type == "sysbatch":
+        return bool(alloc.job.parent_id)
+    return alloc.job.type == "batch" and policy_of(alloc) != RECOVER
 
 
 def interruptions(
@@ -223,12 +244,12 @@ def _effect(local: Sequence[Allocation], *, drains: bool) -> str:
     group = find_group(alloc.job, alloc.task_group)
     if alloc.job is None or group is None:
         return ""
+    if _must_finish(alloc):
+        return "Batch work that must finish first"
     if alloc.job.type in ("system", "sysbatch"):
         return "Interrupted on this host"
     if policy_of(alloc) == FAIL and not drains:
         return "Stopped, and not restarted"
-    if alloc.job.type == "batch" and policy_of(alloc) != RECOVER:
-        return "Batch work that must finish first" if drains else "Batch work that starts over"
     if drains and not has_local_data(alloc):
         return (
             "" if group.count > 1 else "Down until it starts on another host, or this one is back"

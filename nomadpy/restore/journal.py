@@ -16,7 +16,7 @@ from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.provisioning.profile import Profile
 from nomadpy.runtime.units import SECOND
 
-Kind = Literal["state", "certificate", "image", "volume", "database", "job"]
+Kind = Literal["state", "certificate", "image", "volume", "database", "runs", "job"]
 
 
 class Part(msgspec.Struct, omit_defaults=True):

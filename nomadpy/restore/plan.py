@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from nomadpy.backups import recovery_file
 from nomadpy.backups.s3 import StoredBackup
 from nomadpy.config.addresses import split_host_port
 from nomadpy.fsm import formats
+from nomadpy.jobspec.children import is_parent
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.backups import RecoveryFile
 from nomadpy.models.gotime import to_ns
@@ -36,6 +38,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.tables.node_subnets import cluster_network
+from nomadpy.state.tables.restored_work import interrupted_runs
 from nomadpy.state.tables.trust import trusted_cas
 
 _REHEARSAL_CA_DAYS = 10 * 365
@@ -200,8 +203,14 @@ def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
                 "volume", volume.namespace, volume.name, volume.id, set_id=set_id, stack=stack
             )
     yield from (Part("database", *key) for key in databases)
+    held = Counter((run.namespace, run.job_id) for run in interrupted_runs(state))
+    for key, count in sorted(held.items()):
+        job_id = key[1]
+        note = f"{count} canceled, which may have run after the snapshot; see `nomadpy runs list -state canceled {job_id}`"
+        yield Part("runs", *key, time_ns=saved_ns, is_done=True, note=note)
     for job in jobs:
-        if not job.parent_id and (job.namespace, job.id) not in databases:
+        is_held = (job.namespace, job.id) in held and not is_parent(job)
+        if not (job.parent_id or is_held) and (job.namespace, job.id) not in databases:
             places = " and ".join(dict.fromkeys(rewrite.host_data(state, job)))
             note = places and f"no backup covers {places}"
             yield Part("job", job.namespace, job.id, note=note, stack=stack_name(job))

@@ -15,8 +15,15 @@ from msgspec.structs import replace
 from nomadpy.api_client.routes import runs
 from nomadpy.api_client.run_files import downloads, following
 from nomadpy.api_client.run_files.uploads import Input, Source, default_name, find_inputs
-from nomadpy.models.jobs.run import SUCCEEDED, Run, RunInstance, RunRequest, RunTask
-from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES
+from nomadpy.models.jobs.run import (
+    GENERATED_KEY_PREFIX,
+    SUCCEEDED,
+    Run,
+    RunInstance,
+    RunRequest,
+    RunTask,
+)
+from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES, is_stdout_cut
 from nomadpy.models.jobs.run_outputs import RunOutput
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import (
@@ -97,7 +104,7 @@ def submit(transport: Transport, job_id: str, options: RunOptions, wait_s: float
     )
     with transport.converting_errors():
         inputs = _inputs(options)
-    key = options.get("idempotency_key") or SystemEntropy().uuid()
+    key = options.get("idempotency_key") or GENERATED_KEY_PREFIX + SystemEntropy().uuid()
     if inputs:
         wait_s = min(wait_s, _UPLOAD_WAIT_S)
     route = partial(
@@ -256,11 +263,24 @@ def cancel_runs(transport: Transport, job_id: str, state: str) -> int:
     return transport.retry(attempt, is_write=True, is_idempotent=False)
 
 
-def stdout_of(transport: Transport, run: Run, instance: RunInstance, task: RunTask) -> bytes:
-    """Return a task's recorded stdout, with a warning unless it is exact."""
+def stdout_of(
+    transport: Transport, run: Run, instance: RunInstance, task: RunTask, *, check: bool = True
+) -> bytes:
+    """Return a task's recorded stdout, with a warning unless it is exact. check: raise RunFailedError if part of it was lost."""
+    if check:
+        _check_whole(run, task.stdout_problem)
     if task.stdout_problem:
         warn(f"The stdout of run {run.id} is not exact: {task.stdout_problem}.")
     return downloads.read_stdout(transport.call, run, instance, task)
+
+
+def _check_whole(run: Run, stdout_problem: str) -> None:
+    if is_stdout_cut(stdout_problem):
+        error = RunFailedError(
+            f"Part of the stdout of run {run.id} was lost: {stdout_problem}. To read the rest, pass check=False."
+        )
+        error.run = run
+        raise error
 
 
 def follow_stdout(
@@ -278,7 +298,9 @@ def follow_stdout(
     )
 
 
-def recorded_output(transport: Transport, run: Run, name: str) -> Output | None:
+def recorded_output(
+    transport: Transport, run: Run, name: str, *, check: bool = True
+) -> Output | None:
     """Return a task's output, or None unless the record has exactly one such task that exited.
 
     What does not fit in the record comes from the node, as long as that has the logs.
@@ -291,6 +313,8 @@ def recorded_output(transport: Transport, run: Run, name: str) -> Output | None:
     instance, task = matches[0]
     if task.exit_code is None:
         return None
+    if check:
+        _check_whole(run, task.stdout_problem)
     stdout = None
     recorded_bytes = task.stdout_file.size if task.stdout_file else len(task.stdout)
     if task.stdout_problem and recorded_bytes in (0, MAX_STDOUT_BYTES):
@@ -298,7 +322,7 @@ def recorded_output(transport: Transport, run: Run, name: str) -> Output | None:
             stdout = read_log(transport, instance.alloc_id, task.task, "stdout")
             warn(f"The stdout of run {run.id} comes from its node's log, which may be incomplete.")
     if stdout is None:
-        stdout = stdout_of(transport, run, instance, task)
+        stdout = stdout_of(transport, run, instance, task, check=False)
     stderr = task.stderr_tail.encode()
     if (
         len(stderr) > INLINE_BYTES - _MAX_CHARACTER_BYTES

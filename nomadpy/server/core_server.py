@@ -106,6 +106,7 @@ from nomadpy.server.workloads.health.webhook import HealthWebhook
 from nomadpy.server.workloads.job_logs.endpoints import JobLogs
 from nomadpy.server.workloads.jobs.children import JobChildren
 from nomadpy.server.workloads.jobs.graph_endpoints import JobGraphs
+from nomadpy.server.workloads.jobs.outdated_launches import OutdatedLaunches
 from nomadpy.server.workloads.jobs.periodic import PeriodicJobs
 from nomadpy.server.workloads.jobs.plan import JobPlan
 from nomadpy.server.workloads.jobs.reads import JobReads
@@ -247,6 +248,7 @@ class CoreServer:
         recorder = duties.add(HealthRecorder(core, health, run_blocking))
         duties.add(Garbage(core, run_blocking, before_deleting=recorder.flush))
         duties.add(PeriodicJobs(core))
+        duties.add(OutdatedLaunches(core))
         duties.add(RunRetention(core))
         duties.add(RunArchiver(core, run_blocking))
         duties.add(StartDeadlines(core))

@@ -256,12 +256,18 @@ def test_an_oom_kill_reports_the_limit_and_the_peak(cluster: RealCluster) -> Non
     cluster.stop_job("neighbor-memory")
 
 
-def test_a_run_reports_a_child_that_was_killed_for_memory(cluster: RealCluster) -> None:
+def test_a_run_fails_with_a_child_that_was_killed_for_memory(cluster: RealCluster) -> None:
     eat = "(x=0123456789abcdef; while true; do x=$x$x; done); exit 0"
     task = isolated(eat, Resources={"CPU": 20, "MemoryMB": 24})
     cluster.any_api.put("/v1/jobs", {"Job": job("parent", group(task, **NO_RETRIES), kind="batch")})
-    cluster.wait_allocs("parent", "complete", 1)
+    cluster.wait_allocs("parent", "failed", 1)
     run = cluster.any_api.get("/v1/run/parent?wait=5s")
+    assert (run["State"], run["ExitCode"]) == ("failed", None)
+    assert "code 0, but a process ran out of memory" in run["Reason"]
+    tolerant = job("tolerant", group(task, **NO_RETRIES), kind="batch")
+    cluster.any_api.put("/v1/jobs", {"Job": tolerant | {"Meta": {"nomadpy_tolerate_oom": "true"}}})
+    cluster.wait_allocs("tolerant", "complete", 1)
+    run = cluster.any_api.get("/v1/run/tolerant?wait=5s")
     assert run["State"] == "succeeded"
     assert "at the limit of 24 MiB" in run["Instances"][0]["Tasks"][0]["MemoryProblem"]
 

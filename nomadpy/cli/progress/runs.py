@@ -22,6 +22,7 @@ from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import duration, say, section, show_event, table, warn
 from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.models.jobs.run import QUEUED, SUCCEEDED, TIMED_OUT, Run, RunInstance
+from nomadpy.models.jobs.run_files import is_stdout_cut
 from nomadpy.runtime.printable import one_line, size
 
 T = TypeVar("T")
@@ -106,7 +107,14 @@ class RunScreen(Meter):
             raise CliError(message, status=130) from cause
         except CliError as error:
             raise CliError(f"{error}\nTo continue, run: {resume}") from error
-        return exit_code(run) if self.waits else 0
+        if not self.waits:
+            return 0
+        problems = (task.stdout_problem for row in run.instances for task in row.tasks)
+        if run.state == SUCCEEDED and any(map(is_stdout_cut, problems)):
+            raise CliError(
+                "The run succeeded, but part of its stdout was lost. Its outputs are complete."
+            )
+        return exit_code(run)
 
     def wait(self, run: Run) -> Run:
         """Return the run once it has finished."""

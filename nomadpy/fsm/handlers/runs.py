@@ -25,9 +25,10 @@ def apply_run_start(tx: Transaction, c: commands.RunStart) -> object:
     _check_inputs(tx, c.job.namespace, c.job.run_inputs or ())
     job = jobs.register(tx, c.job, evaluation=c.evaluation, enforce_index=0)
     # Only the runs API sets a fingerprint.
+    row = runs.opened(tx, job, c.request, previous, interpolates=not c.fingerprint)
     row = replace(
-        runs.opened(tx, job, c.request, previous, interpolates=not c.fingerprint),
-        idempotency_key=c.idempotency_key,
+        row,
+        idempotency_key=c.idempotency_key or row.idempotency_key,
         fingerprint=c.fingerprint,
         size=c.size,
     )

@@ -93,10 +93,6 @@ def add_dispatch(
     if workload.schedule:
         raise field.error(f"cannot be combined with {SCHEDULE}; use two services")
     _make_batch(workload, field, is_needed=is_needed)
-    group = workload.groups[0]
-    if group.on_interruption == interruptions.RECOVER:
-        # A caller that was told of a failure must not have the work done after all.
-        group.on_interruption = ""
     if field.is_text:
         workload.dispatch = Dispatch([], {})
         return
@@ -155,6 +151,9 @@ def _make_batch(workload: Workload, field: Field, *, is_needed: bool) -> None:
         )
     if service["restart"].value in ("always", "unless-stopped"):
         service["restart"].differs("the task is not restarted until its next run")
+    if group.on_interruption == interruptions.RECOVER:
+        # That is for a service that may be a worker, and never end.
+        group.on_interruption = ""
     if workload.type in ("service", "system"):
         workload.type = "batch" if workload.type == "service" else "sysbatch"
         group.restart = Restart(0)

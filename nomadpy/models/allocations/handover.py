@@ -13,6 +13,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, stopping, terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import find_group
+from nomadpy.models.nodes.node import Node
 
 NOT_NEEDED = "alloc not needed due to job update"
 UPDATING = "alloc is being updated due to job update"
@@ -62,6 +63,11 @@ def is_retired(alloc: Allocation) -> bool:
 def is_unreplaced(alloc: Allocation) -> bool:
     """Whether it would be lost, had the scheduler found a node for its replacement."""
     return alloc.client_status == "unknown" and alloc.desired_description == UNREPLACED
+
+
+def is_declared_lost(node: Node) -> bool:
+    """Whether an operator has said that the node's tasks are gone."""
+    return any(event.message == DECLARED_LOST for event in (node.events or [])[-1:])
 
 
 def may_inherit(alloc: Allocation, previous: Allocation) -> bool:

@@ -21,9 +21,14 @@ STOPPED_BY_DOCKER = (
 
 
 def policy_of(alloc: Allocation) -> str:
-    """Return the `on_interruption` of the allocation's group."""
+    """Return the `on_interruption` of the allocation's group.
+
+    RECOVER is for work that may never end. A run does end, so it is left to finish, and its own failure is final.
+    """
     group = find_group(alloc.job, alloc.task_group)
-    return (group.on_interruption if group else None) or RESTART
+    policy = (group.on_interruption if group else None) or RESTART
+    is_run = alloc.job is not None and alloc.job.type == "batch" and bool(alloc.job.parent_id)
+    return RESTART if is_run and policy == RECOVER else policy
 
 
 def interruption_times_ns(alloc: Allocation) -> list[int]:

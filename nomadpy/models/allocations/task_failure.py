@@ -17,6 +17,10 @@ RAISE_MEMORY = "raise memory or memory_max in the task's resources"
 RAISE_MEM_LIMIT = "raise the service's mem_limit"
 CHILD_OOM_DETAIL = "child_oom_killed"
 """Present in the exit event of a task that outlived a process that was killed for lack of memory."""
+TOLERATE_OOM_KEY = "nomadpy_tolerate_oom"
+"""The meta key with which a task that runs to completion succeeds although such a process was killed."""
+TEMPORARY_DETAIL = "temporary"
+"""Present in the event of a start that did not execute anything, and may work later or on another node."""
 NO_GRANT = "On this node, the stack has no grant for "
 SILENT_WORKER = "The worker did not respond within "
 _START_ERRORS = frozenset(
@@ -84,8 +88,12 @@ def memory_problem(state: TaskState) -> str:
     events = [event for event in state.events or () if event.type in ("Started", "Terminated")]
     if not events or events[-1].type != "Terminated":
         return ""
-    details = events[-1].details or {}
-    message = events[-1].message
+    return _killed_process(events[-1])
+
+
+def _killed_process(exited: TaskEvent) -> str:
+    details = exited.details or {}
+    message = exited.message
     # An older client reports a killed child only in the message.
     limit = _MEMORY_LIMIT.search(message)
     if not (limit or CHILD_OOM_DETAIL in details or details.get("oom_killed") == "true"):
@@ -96,6 +104,11 @@ def memory_problem(state: TaskState) -> str:
         return "a process ran out of memory (OOM killed)"
     advice = RAISE_MEM_LIMIT if RAISE_MEM_LIMIT in message else RAISE_MEMORY
     return f"a process ran out of memory (OOM killed) at the limit of {limit[1]}; {advice}"
+
+
+def has_temporary_start_error(state: TaskState) -> bool:
+    """Whether a start of the task failed for a reason that may pass."""
+    return any(TEMPORARY_DETAIL in (event.details or ()) for event in state.events or ())
 
 
 def awaits_volume_choice(state: TaskState) -> bool:
@@ -193,6 +206,8 @@ def exit_text(event: TaskEvent) -> str:
             )
             text += f" at its limit of {limit[1]}; {advice}"
         return text
+    if not event.exit_code and CHILD_OOM_DETAIL in (event.details or ()):
+        return f"exited with code 0, but {_killed_process(event)}"
     detail = f": {event.message}" if event.message else ""
     if event.signal:
         name = f" ({_SIGNALS[event.signal]})" if event.signal in _SIGNALS else ""

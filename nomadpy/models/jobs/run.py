@@ -21,6 +21,14 @@ CANCELED = "canceled"
 SKIPPED = "skipped"
 """There was nothing to run, because every count was zero or a sysbatch job matched no node."""
 STATES = (QUEUED, RUNNING, SUCCEEDED, FAILED, TIMED_OUT, CANCELED, SKIPPED)
+HELD_BY_RESTORE = (
+    "it may have run after the restored snapshot was saved, so it was not started again"
+)
+"""The reason of a run that a restore canceled."""
+
+GENERATED_KEY_PREFIX = "auto-"
+"""Starts an idempotency key that only guards one request's retries. Other keys last for the whole retention."""
+KEPT_KEYS_FORMAT = 16
 
 DEFAULT_RETENTION_NS = 7 * 86_400 * 10**9
 RETENTION_TICK_NS = 600 * 10**9

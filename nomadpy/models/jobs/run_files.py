@@ -24,6 +24,19 @@ INLINE_BYTES = 1024
 STDOUT_ACCOUNT = "stdout:"
 """The prefix of the "bytes" and "blobs" of stdout in a namespace's sums."""
 _MIN_OUTPUTS = 50
+_CUT_STDOUT = (
+    "it was cut",
+    "its start was cut",
+    "it has a gap",
+    "it may have gaps",
+    "it may be incomplete",
+    "it is missing, because storing",
+)
+
+
+def is_stdout_cut(problem: str) -> bool:
+    """Whether a `stdout_problem` means that output was lost, rather than altered or dropped by the job's own settings."""
+    return problem.startswith(_CUT_STDOUT)
 
 
 class RunFile(Wire, frozen=True, kw_only=True):

@@ -355,12 +355,21 @@ def is_drained(node: Node) -> bool:
 
 REBOOT_DRAIN_KEY = "nomadpy.reboot"
 """The drain metadata that marks a drain as part of `cluster reboot`."""
+IN_PLACE = "in-place"
+"""The value of that key if the node's work has nowhere to go, so that the drain only keeps new work off the node."""
+IN_PLACE_FORMAT = 16
 
 
 def is_rebooting(node: Node) -> bool:
     """Whether a node is out of service for `cluster reboot`, and so expected back with its disks."""
     drain = node.last_drain
     return drain is not None and REBOOT_DRAIN_KEY in (drain.meta or ()) and is_drained(node)
+
+
+def reboots_in_place(node: Node) -> bool:
+    """Whether a node is out of service for `cluster reboot`, but keeps its tasks until it shuts down."""
+    meta = (node.last_drain.meta if node.last_drain else None) or {}
+    return meta.get(REBOOT_DRAIN_KEY) == IN_PLACE and is_drained(node)
 
 
 DISPOSABLE_ATTRIBUTE = "nomadpy.disposable"

@@ -92,7 +92,7 @@ def create_cluster(
     _bootstrap(node, secret)
     _store_ca(node, secret)
     if backup is not None:
-        backup.upload(node.client(secret))
+        backup.upload(node.client(secret), progress)
         if backup.hosts_lost:
             backup.declare_nodes_lost(node.client(secret), progress)
     remove_file(machine.first_start)

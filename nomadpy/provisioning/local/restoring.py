@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.config.addresses import split_host_port
@@ -90,13 +92,15 @@ class Backup:
                 "Copy the old servers' keyring block and its key file, if any, to this host, then rerun the command."
             ) from error
 
-    def upload(self, client: Client) -> None:
+    def upload(self, client: Client, progress: Progress) -> None:
         """Replace the state of the new server with the snapshot. Raises CliError."""
         uploader = Client(client.settings, answer_s=UPLOAD_S)
         headers = {"Content-Type": "application/octet-stream"}
         response = uploader.raw("PUT", "/v1/operator/snapshot", data=self._data, headers=headers)
         if response.status != 200:
             raise uploader.failed(response, "restoring the snapshot")
+        if response.body:
+            progress.warn(f"Warning: {msgspec.json.decode(response.body)['Warnings']}")
 
     def declare_nodes_lost(self, client: Client, progress: Progress) -> None:
         """Mark the snapshot's nodes as down. The servers reject this for a node that is connected."""

@@ -15,7 +15,7 @@ from nomadpy.api_client.routes.nodes import list_nodes, read_node
 from nomadpy.models.cluster.alerts import MAX_GRACE_S
 from nomadpy.models.cluster.operator import ServerHealth
 from nomadpy.models.jobs.health import UNHEALTHY
-from nomadpy.models.nodes.node import Node, is_rebooting
+from nomadpy.models.nodes.node import IN_PLACE_FORMAT, Node, is_rebooting
 from nomadpy.postgres.hosts import Replicated, replicated_databases
 from nomadpy.postgres.operations import switch_over
 from nomadpy.postgres.sessions import member_runner
@@ -214,17 +214,26 @@ class HostRestart(ClusterOperation[RestartOptionsT]):
 
     def _evacuate(self, host: Host, node: Node, out_of_service: contextlib.ExitStack) -> None:
         client = self.client
-        if maintenance.should_drain(node, list_nodes(client)):
+        moves_work = maintenance.should_drain(node, list_nodes(client))
+        is_drained = moves_work or (maintenance.may_take_out(node) and self._drains_in_place())
+        if moves_work:
             host.report("Moving its work to other hosts")
-            out_of_service.enter_context(maintenance.drained(client, node))
-            self._wait(
-                host,
-                self.not_done,
-                lambda: maintenance.drain_problem(client, node.id),
-                can_force=True,
-            )
+        if is_drained:
+            out_of_service.enter_context(maintenance.drained(client, node, in_place=not moves_work))
+
+        def remaining_work() -> str:
+            problem = maintenance.drain_problem(client, node.id) if is_drained else ""
+            return problem or maintenance.batch_problem(client, node.id)
+
+        self._wait(host, self.not_done, remaining_work, can_force=True)
         for replicated in replicated_databases(client):
             self._switch_over(host, node, replicated)
+
+    def _drains_in_place(self) -> bool:
+        """Servers of the previous release would stop the node's tasks instead."""
+        return bool(
+            inventory.cluster_status(self.client)["Upgrade"]["LogFormat"] >= IN_PLACE_FORMAT
+        )
 
     def _switch_over(self, host: Host, node: Node, replicated: Replicated) -> None:
         """An attempt fails during a leader election, and may have moved the primary regardless."""

@@ -9,7 +9,10 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.jobspec.exclusive_runs import forbids_overlap
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.handover import is_declared_lost
+from nomadpy.models.allocations.lease import stop_after_s
 from nomadpy.models.allocations.outcome import has_finished
 from nomadpy.models.allocations.terminal_status import (
     client_terminal,
@@ -37,7 +40,7 @@ class AllocSets(msgspec.Struct):
     migrating: to be moved. lost: their node is gone, or see abandoned.py. failed_now: to be replaced now. failed_later: occupy their
     slot until the given time. disconnecting: their node is unreachable, so they will be marked unknown. unknown:
     already marked, and replaced or due to be. reconnected: superseded after a node reconnected, so they will be
-    stopped.
+    stopped. awaited: exclusive runs on an unreachable node, which keep their slots because they may still be running.
     """
 
     kept: list[Allocation] = []
@@ -48,6 +51,7 @@ class AllocSets(msgspec.Struct):
     disconnecting: list[Allocation] = []
     unknown: list[Allocation] = []
     reconnected: list[Allocation] = []
+    awaited: list[Allocation] = []
 
 
 class Disconnect(msgspec.Struct, frozen=True):
@@ -126,6 +130,7 @@ def classify(
     live = {alloc.id: alloc for alloc in ordered if not terminal(alloc)}
     sets = AllocSets()
     superseded = _superseded(live, disconnect_rules(group), snapshot)
+    is_exclusive = bool(live) and _is_exclusive(job, group, snapshot)
     for alloc in ordered:
         if alloc.id in superseded:
             sets.reconnected.append(alloc)
@@ -134,9 +139,31 @@ def classify(
                 sets.failed_now.append(alloc)
             else:
                 _sort_terminal(sets, alloc, job, group, evaluation, deployment, now_ns)
+        elif is_exclusive and _is_out_of_sight(alloc, node := snapshot.node(alloc.node_id)):
+            is_marked = alloc.client_status == "unknown" or not is_gone(node)
+            (sets.kept if is_marked else sets.awaited).append(alloc)
         else:
             _sort_live(sets, alloc, live, group, snapshot, evaluation, now_ns)
     return sets
+
+
+def _is_exclusive(job: Job, group: TaskGroup | None, snapshot: Snapshot) -> bool:
+    """Whether a second copy would break `prohibit_overlap` or `max_running`. A group's own rules for lost nodes come first."""
+    if not job.parent_id or group is None:
+        return False
+    if disconnect_rules(group) != disconnect_rules(None) or stop_after_s(group):
+        return False
+    parent = snapshot.job(job.namespace, job.parent_id)
+    return forbids_overlap(job, parent) or snapshot.queued_child(job.namespace, job.id) is not None
+
+
+def _is_out_of_sight(alloc: Allocation, node: Node | None) -> bool:
+    """Whether nobody can tell if its tasks still run, and no operator has given up on them."""
+    if node is None or is_declared_lost(node):
+        return False
+    if alloc.desired_transition is not None and alloc.desired_transition.migrate:
+        return False
+    return is_gone(node) or is_abandoned(alloc, node)
 
 
 def _failed_permanently(alloc: Allocation) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from nomadpy.models import gotime
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.handover import UNREPLACED
 from nomadpy.models.allocations.serving import elected, not_serving
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -309,20 +310,25 @@ class GroupReconciler:
         if sets.disconnecting and rules.lost_after_ns is not None:
             due = self._now_ns + rules.lost_after_ns
             timeout = self._follow_up(job, "max-disconnect-timeout", DISCONNECT_TIMEOUT, due).id
-        for alloc in sets.disconnecting:
+        marks = [(alloc, UNKNOWN) for alloc in sets.disconnecting]
+        marks += [(alloc, UNREPLACED) for alloc in sets.awaited]
+        for alloc, description in marks:
             self._result.stops.append(
                 AllocStop(
                     alloc_id=alloc.id,
                     node_id=alloc.node_id,
                     desired_status="run",
-                    description=UNKNOWN,
+                    description=description,
                     client_status="unknown",
                     followup_eval_id=timeout,
                 )
             )
-        updates["disconnect"] = len(sets.disconnecting)
+        updates["disconnect"] = len(marks)
         updates["ignore"] += len(sets.unknown)
-        return [alloc for alloc in sets.disconnecting if not replaced_while_unknown(alloc, group)]
+        staying = [
+            alloc for alloc in sets.disconnecting if not replaced_while_unknown(alloc, group)
+        ]
+        return staying + sets.awaited
 
     def _shrink(
         self,

@@ -15,11 +15,13 @@ from nomadpy.models.allocations.allocation import (
     RescheduleTracker,
     TaskState,
 )
+from nomadpy.models.allocations.handover import has_started
 from nomadpy.models.allocations.outcome import has_rejected_outputs
+from nomadpy.models.allocations.task_failure import has_temporary_start_error
 from nomadpy.models.jobs.job import Job, ReschedulePolicy, TaskGroup
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
-from nomadpy.runtime.units import CLOCK_TOLERANCE
+from nomadpy.runtime.units import CLOCK_TOLERANCE, SECOND
 
 # A replacement that is due within this window is placed now instead of by another evaluation.
 _IMMEDIATE_WINDOW_NS = 1_000_000_000
@@ -30,6 +32,14 @@ _ON_NODES = {
     kind: msgspec.convert(defaults.reschedule_policy(like), ReschedulePolicy)
     for kind, like in (("system", "service"), ("sysbatch", "batch"))
 }
+# Work that has not run is safe to try again, whatever its policy says about repeating it.
+_UNSTARTED = ReschedulePolicy(
+    attempts=3,
+    interval=3600 * SECOND,
+    delay=5 * SECOND,
+    delay_function="exponential",
+    max_delay=3600 * SECOND,
+)
 # An unlimited policy needs its events only to know how far the delay has grown. Forty doublings are never reached.
 _MAX_EVENTS = 40
 
@@ -86,6 +96,7 @@ def delay(
 
 def next_reschedule(alloc: Allocation, policy: ReschedulePolicy | None) -> Reschedule:
     """Return whether and when a failed allocation can be replaced."""
+    policy = _policy_for(alloc, policy)
     if policy is None or (not policy.unlimited and policy.attempts <= 0):
         return Reschedule(False, 0)
     if has_rejected_outputs(alloc):
@@ -118,6 +129,7 @@ def extended_tracker(
     A limited policy keeps the events within its interval, because it counts them.
     """
     events = _events(alloc)
+    policy = _policy_for(alloc, policy)
     if policy is not None and not policy.unlimited:
         events = [event for event in events if event.reschedule_time > now_ns - policy.interval]
     event = RescheduleEvent(
@@ -132,6 +144,17 @@ def penalty_nodes(alloc: Allocation) -> frozenset[str]:
     if alloc.client_status == "failed":
         nodes.add(alloc.node_id)
     return frozenset(nodes - {""})
+
+
+def _policy_for(alloc: Allocation, policy: ReschedulePolicy | None) -> ReschedulePolicy | None:
+    """Return _UNSTARTED for batch work that a temporary error kept from starting, unless its own policy allows more."""
+    if alloc.job is None or alloc.job.type not in ("batch", "sysbatch"):
+        return policy
+    if policy is not None and (policy.unlimited or policy.attempts >= _UNSTARTED.attempts):
+        return policy
+    states = (alloc.task_states or {}).values()
+    is_unstarted = not has_started(alloc) and any(map(has_temporary_start_error, states))
+    return _UNSTARTED if is_unstarted else policy
 
 
 def _finished_ns(state: TaskState) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import DECLARED_LOST, UNREPLACED
+from nomadpy.models.allocations.handover import UNREPLACED, is_declared_lost
 from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.plan import AllocStop
@@ -79,7 +79,7 @@ def _may_resume(alloc: Allocation, snapshot: Snapshot) -> bool:
     node = snapshot.node(alloc.node_id)
     if group is None or node is None or alloc.client_status == "pending":
         return False
-    if node.events and node.events[-1].message == DECLARED_LOST:
+    if is_declared_lost(node):
         return False
     if is_moving(alloc) or lease_s(alloc) or disconnect_rules(group).lost_after_ns:
         return False

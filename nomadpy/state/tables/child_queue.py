@@ -12,6 +12,7 @@ import itertools
 import msgspec
 
 from nomadpy.jobspec.dependencies import DEPENDENCIES_FORMAT
+from nomadpy.jobspec.exclusive_runs import EXCLUSIVE_RUNS_FORMAT, queues_forced_runs
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.queued_child import DEFAULT_PRIORITY, QueuedChild
@@ -76,6 +77,12 @@ def limit_of(child: Job, parent: Job | None) -> tuple[int, str]:
     return (launches.max_running, "") if launches is not None else (0, "")
 
 
+def _limit_in(tx: Transaction, child: Job, parent: Job | None) -> tuple[int, str]:
+    if tx.log_format() >= EXCLUSIVE_RUNS_FORMAT and queues_forced_runs(child, parent):
+        return 1, ""
+    return limit_of(child, parent)
+
+
 def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) -> None:
     """Note a child that joins or leaves."""
     row = tx.queued_child(*key)
@@ -83,7 +90,7 @@ def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) 
     if row is None:
         if job is None or not job.parent_id or job.status == "dead":
             return
-        limit, name = limit_of(job, tx.job(job.namespace, job.parent_id))
+        limit, name = _limit_in(tx, job, tx.job(job.namespace, job.parent_id))
         if not limit or tx.log_format() < DEPENDENCIES_FORMAT:
             return
         row = QueuedChild(
@@ -130,4 +137,4 @@ def _current_limit(tx: Transaction, row: QueuedChild) -> int:
     child, parent = tx.job(row.namespace, row.job_id), tx.job(row.namespace, row.parent_id)
     if child is None or (parent is None and not child.dispatched):
         return row.most
-    return limit_of(child, parent)[0] or NO_LIMIT
+    return _limit_in(tx, child, parent)[0] or NO_LIMIT

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 
 from nomadpy.models.jobs.run import (
     DELETED_NAMESPACE,
+    GENERATED_KEY_PREFIX,
+    KEPT_KEYS_FORMAT,
     RETENTION_TICK_NS,
     ArchiveUsage,
     EarlyDeletion,
@@ -75,6 +77,9 @@ def _add_segment(tx: Transaction, number: int, packed: _Runs, data: bytes) -> No
     # Only the runs API sets a fingerprint. Schedules and plain jobs are never rejected, so their results must be able to go.
     has_callers = any(row.fingerprint or row.idempotency_key for row in rows.values())
     protected_ns = run_limits.clock_ns(tx) + RETENTION_TICK_NS + PROTECTED_NS
+    if tx.log_format() >= KEPT_KEYS_FORMAT and any(map(_has_chosen_key, rows.values())):
+        # Forgetting the key would let its caller run the work again.
+        protected_ns = max(protected_ns, expiry_ns)
     segment = RunSegment(
         number=number,
         namespace=namespace,
@@ -123,6 +128,10 @@ def compact(tx: Transaction, number: int, erased: Sequence[int], data: bytes) ->
     deleted = tuple(position for position in segment.deleted if position not in erased)
     segment = replace(segment, data=data, deleted=deleted)
     _put(tx, segment, archived_runs.runs_in(segment))
+
+
+def _has_chosen_key(row: StoredRun) -> bool:
+    return bool(row.idempotency_key) and not row.idempotency_key.startswith(GENERATED_KEY_PREFIX)
 
 
 def delete_segments(tx: Transaction, numbers: Iterable[int]) -> None:

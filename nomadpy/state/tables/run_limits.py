@@ -90,7 +90,7 @@ def _check_results(reads: Reads, job: JobKey, policy: RunPolicy | None) -> None:
     if excess_bytes > 0 and _is_over_share(archived_bytes(reads, job), excess_bytes):
         raise _try_later(
             f'the results of namespace "{namespace}" have reached their limit of {MAX_ARCHIVE_BYTES >> 20} MiB, and are too '
-            "recent to be deleted early; try again later, or delete some with `nomadpy runs delete`",
+            "recent to be deleted early, or have idempotency keys; try again later, or delete some with `nomadpy runs delete`",
             "results-full",
         )
 

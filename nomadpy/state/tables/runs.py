@@ -20,6 +20,7 @@ from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
     CANCELED,
+    KEPT_KEYS_FORMAT,
     QUEUE_FORMAT,
     QUEUED,
     RUNNING,
@@ -148,11 +149,14 @@ def opened(
         attempt = previous.run.attempt + 1
         run = replace(run, attempt=attempt, retry_of=previous.run.id, instances=kept)
         interpolates = previous.interpolates
+    # The child job is collected long before its result.
+    keeps_token = previous is None and tx.log_format() >= KEPT_KEYS_FORMAT
     return StoredRun(
         run=run,
         job_create_index=job.create_index,
         job_version=job.version,
         request=request,
+        idempotency_key=job.dispatch_idempotency_token if keeps_token else "",
         queue_key=child_queue.limit_of(job, None)[1],
         interpolates=interpolates and tx.log_format() >= QUEUE_FORMAT,
     )
@@ -226,7 +230,8 @@ def with_key(reads: Reads, job: JobKey, key: str, fingerprint: str | None) -> St
         return None
     rows = select(reads.rows(RUNS), "idempotency_key", (*job, key))
     row = rows[0] if rows else archived_runs.find(reads, run_locator.key_name(*job, key))
-    if row is not None and fingerprint not in (None, row.fingerprint):
+    # Nomad's dispatch route records no fingerprint.
+    if row is not None and row.fingerprint and fingerprint not in (None, row.fingerprint):
         raise InvalidRequestError(
             f"this Idempotency-Key started run {row.run.id} with a different request; "
             "use a new key for new work",

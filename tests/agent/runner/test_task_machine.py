@@ -14,6 +14,7 @@ from nomadpy.agent.runner import events
 from nomadpy.agent.runner import task_messages as messages
 from nomadpy.agent.runner.task_machine import LIVE, Phase, TaskMachine, TaskSpec
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.allocations.task_failure import has_temporary_start_error, last_failure
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.runtime.entropy import SeededEntropy
 
@@ -416,3 +417,32 @@ def test_interrupted_work_fails_if_it_must_not_run_again():
     machine.spec = msgspec.structs.replace(machine.spec, restart_on_interruption=False)
     machine.handle(messages.Exited(result=ExitResult(interrupted=True)), NOW)
     assert (machine.state.state, machine.state.failed) == ("dead", True)
+
+
+@pytest.mark.parametrize("tolerates_oom", [False, True])
+def test_a_batch_task_that_lost_a_process_to_the_oom_killer_fails(tolerates_oom):
+    machine = running(restart_on_success=False, tolerates_oom=tolerates_oom)
+    machine.handle(messages.Exited(result=ExitResult(child_oom_killed=True)), NOW)
+    assert (machine.state.state, machine.state.failed) == ("dead", not tolerates_oom)
+    if not tolerates_oom:
+        assert "code 0, but a process ran out of memory" in last_failure(machine.state).text
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_temporary"),
+    [
+        (messages.PrepareFailed(message="no leader", recoverable=True), True),
+        (messages.PrepareFailed(message="slow pull", recoverable=True, by_driver=True), True),
+        (messages.PrepareFailed(message="invalid template", recoverable=False), False),
+        (messages.LaunchFailed(message="Docker is down", recoverable=True), True),
+        (messages.LaunchFailed(message="timed out", recoverable=True, remains=True), False),
+    ],
+)
+def test_only_a_start_that_executed_nothing_and_may_work_later_is_temporary(failure, is_temporary):
+    machine = new()
+    machine.handle(messages.Allowed(), NOW)
+    if isinstance(failure, messages.LaunchFailed):
+        machine.handle(messages.Prepared(), NOW)
+    machine.handle(failure, NOW)
+    assert machine.state.failed
+    assert has_temporary_start_error(machine.state) == is_temporary

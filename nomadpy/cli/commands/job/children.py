@@ -22,7 +22,7 @@ from nomadpy.cli.core.output import pairs, parse_duration, say
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.runs import RunScreen
 from nomadpy.local.text_input import read_bytes
-from nomadpy.models.jobs.run import Run, RunRequest
+from nomadpy.models.jobs.run import GENERATED_KEY_PREFIX, Run, RunRequest
 from nomadpy.models.jobs.run_outputs import parse_output
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
@@ -113,7 +113,7 @@ def _start_run(call: Call, job_id: str, namespace: str | None) -> int:
     request = _run_request(call)
     inputs = find_inputs(map(_named_input, options.many("input")))
     inputs_from = list(map(parse_output, options.many("input-from")))
-    key = options.text("idempotency-token") or SystemEntropy().uuid()
+    key = options.text("idempotency-token") or GENERATED_KEY_PREFIX + SystemEntropy().uuid()
     submit = partial(
         submit_run,
         job_id=job_id,

@@ -25,7 +25,7 @@ from nomadpy.models.jobs.request_grace import before_signal_ns
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.workers import MAX_DRAIN_S, runs_workers
 from nomadpy.models.nodes.drain_progress import DrainingAllocation
-from nomadpy.models.nodes.node import Node, is_rebooting
+from nomadpy.models.nodes.node import Node, is_rebooting, reboots_in_place
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
@@ -98,7 +98,7 @@ def decide(snapshot: Snapshot, node: Node, *, now_ns: int) -> DrainStep:
 def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]:
     """Return the allocations that the drain is waiting for, with system jobs last."""
     strategy = node.drain_strategy
-    if strategy is None:
+    if strategy is None or reboots_in_place(node):
         return []
     forced = _forced(node, now_ns)
     others: list[Allocation] = []

@@ -26,7 +26,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadError
-from nomadpy.server.cluster.snapshots import kept_locks
+from nomadpy.server.cluster.snapshots import held_work, kept_locks
 from nomadpy.server.cluster.snapshots.files import meta_of
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.long_work import RunBlocking
@@ -93,7 +93,7 @@ class Snapshots:
         log.info("snapshot saved", index=meta.index, bytes=size)
 
     async def restore(self, _: CallContext, _request: calls.Write, stream: Stream) -> None:
-        """Receive an archive and replace the state with it. Send any warning about locks as text.
+        """Receive an archive and replace the state with it. Send any warning about locks and runs as text.
 
         Raises InvalidRequestError, without changing anything, if the archive is invalid.
         """
@@ -105,7 +105,9 @@ class Snapshots:
         except NomadError as error:
             # The restore is committed, so losing the leader now must not fail it.
             log.warning("the list of kept locks may be outdated", error=error.message)
-        if warning := kept_locks.warning(before, self._core.snapshot()):
+        after = self._core.snapshot()
+        warnings = (kept_locks.warning(before, after), held_work.warning(before, after))
+        if warning := "\n".join(filter(None, warnings)):
             await stream.send(warning.encode())
         await stream.finish()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models import gotime
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, FloatingPeer
-from nomadpy.models.nodes.node import Node, is_drained, is_suspect
+from nomadpy.models.nodes.node import Node, is_drained, is_suspect, reboots_in_place
 from nomadpy.state.catalog.nodes import host_of, node_address
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
@@ -18,7 +18,8 @@ _HANDOVER_NS = 30 * 10**9
 
 def drained_nodes(reads: Reads) -> list[str]:
     """Return the IDs of the nodes that load balancers should avoid."""
-    return list(reads.rows(NODES).members("drained", True))
+    drained = select(reads.rows(NODES), "drained", True)
+    return [node.id for node in drained if not reboots_in_place(node)]
 
 
 def floating_peers(reads: Reads) -> list[FloatingPeer]:

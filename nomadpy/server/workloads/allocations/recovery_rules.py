@@ -37,7 +37,7 @@ def is_candidate(alloc: Allocation) -> bool:
     group = find_group(alloc.job, alloc.task_group)
     return (
         group is not None
-        and group.on_interruption == interruptions.RECOVER
+        and interruptions.policy_of(alloc) == interruptions.RECOVER
         # A group that allows restarts has stated its own limit.
         and not (group.restart_policy and group.restart_policy.attempts)
     )

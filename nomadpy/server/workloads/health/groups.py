@@ -93,6 +93,8 @@ def assess_group(
     if suspect:
         # Not failing, because only the agent may have stopped.
         return result(states.DEGRADED, _newest(suspect))
+    if unplaced is None and (cause := _awaited_run(job, group, allocs)):
+        return result(states.DEGRADED if up else states.FAILING, cause)
     if cause := _newest(waiting):
         return result(states.DEGRADED if up else states.BLOCKED, cause)
     if unplaced is not None:
@@ -165,6 +167,18 @@ def _awaits_retry(job: Job, alloc: Allocation) -> bool:
     """Whether a failed batch allocation has an attempt left that is waiting for a node."""
     is_due = alloc.desired_description == RESCHEDULED and not alloc.next_allocation
     return is_due and job.type == "batch" and job.status != "dead"
+
+
+def _awaited_run(job: Job, group: TaskGroup, allocs: Sequence[Allocation]) -> Cause | None:
+    """Explain a run that is not repeated, because it may still be running on a node that is down."""
+    for alloc in allocs if job.type == "batch" and job.parent_id else ():
+        if alloc.task_group == group.name and is_unreplaced(alloc):
+            text = (
+                f'it may still be running on node "{alloc.node_name}", which is down; '
+                f"if that host is off, run `nomadpy node lost {alloc.node_id[:8]}`"
+            )
+            return Cause(text, alloc.modify_time, alloc.id)
+    return None
 
 
 def _awaits_promotion(job: Job, alloc: Allocation) -> bool:

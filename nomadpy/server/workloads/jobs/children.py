@@ -58,6 +58,8 @@ class JobChildren:
         before = runs.job_with_token(snapshot, (parent.namespace, parent.id), token)
         if before is not None:
             return _response(before, "", 0, snapshot.index)
+        if original := runs.with_key(snapshot, (parent.namespace, parent.id), token, None):
+            return _run_response(original.run.id, snapshot.index, original.run.run_job_id)
         check_launch(core, parent)
         # If two concurrent requests use the same token, the first one in the log wins.
         dispatch_key = f"dispatch/{parent.namespace}/{parent.id}/{token}" if token else ""
@@ -199,9 +201,10 @@ def _run_request(request: calls.JobDispatch) -> RunRequest:
     )
 
 
-def _run_response(run_id: str, index: int) -> Answer:
+def _run_response(run_id: str, index: int, job_id: str = "") -> Answer:
+    """job_id: the run's child job, if it had one."""
     body = {
-        "DispatchedJobID": run_id,
+        "DispatchedJobID": job_id or run_id,
         "EvalCreateIndex": 0,
         "EvalID": "",
         "Index": index,

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from nomadpy.fsm.commands import Applied, JobRegister, PeriodicSkip
 from nomadpy.jobspec.children import MAX_QUEUED, launched
+from nomadpy.jobspec.exclusive_runs import is_run
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime import logs
@@ -109,14 +110,15 @@ class PeriodicJobs(Duty):
         if job is None or not is_launched(job):
             self._next.pop(key, None)
             return
-        running = [job_id for _, job_id in snapshot.rows(JOBS).members("live_parent", key)]
+        live = (snapshot.job(*child) for child in snapshot.rows(JOBS).members("live_parent", key))
+        running = next((child.id for child in live if child and is_run(child)), "")
         full = snapshot.count_queued_children(*key) >= MAX_QUEUED
         try:
             if job.periodic is not None and running and (job.periodic.prohibit_overlap or full):
                 log.info(
                     "skipping periodic launch: the previous one is still running",
                     job_id=job.id,
-                    running=running[0],
+                    running=running,
                 )
                 await self._core.propose(
                     PeriodicSkip(namespace=key[0], job_id=job.id, launch_ns=due_ns)

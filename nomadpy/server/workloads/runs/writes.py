@@ -18,6 +18,7 @@ from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
     CANCELED,
+    GENERATED_KEY_PREFIX,
     QUEUE_FORMAT,
     QUEUED,
     RUNS_FORMAT,
@@ -110,7 +111,8 @@ class RunWrites:
         job = (run.namespace, run.job_id)
         _check_key(call.idempotency_key)
         # A server that forwards this call again after an election must get the same run, and not a conflict.
-        key = call.idempotency_key or call.options.request_id
+        request_id = call.options.request_id
+        key = call.idempotency_key or (request_id and GENERATED_KEY_PREFIX + request_id)
         fingerprint = fingerprint_of(run.id)
         if original := runs.with_key(self._core.snapshot(), job, key, fingerprint):
             return self._answer(context, original.run.id)

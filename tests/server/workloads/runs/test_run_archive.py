@@ -68,11 +68,11 @@ async def pages(world, **options):
             return listed
 
 
-async def until_rejected(world, accepted, job_id="work"):
+async def until_rejected(world, accepted, job_id="work", prefix="auto"):
     """Add results with keys to `accepted`, and return the error that ends this."""
     with pytest.raises(DefiniteError) as rejected:
         for _ in range(60):
-            accepted.append(await canceled(world, job_id=job_id, key=f"key-{len(accepted)}"))
+            accepted.append(await canceled(world, job_id=job_id, key=f"{prefix}-{len(accepted)}"))
             await asyncio.sleep(2)
     assert rejected.value.status == 429
     return rejected.value
@@ -181,7 +181,7 @@ async def test_a_new_namespace_does_not_inherit_archived_results():
             assert not len(world.state.rows(spec))
 
 
-async def test_a_full_archive_rejects_a_flood_until_its_keys_are_an_hour_old(monkeypatch):
+async def test_a_full_archive_rejects_a_flood_until_its_generated_keys_are_an_hour_old(monkeypatch):
     monkeypatch.setattr(run_limits, "MAX_ARCHIVE_BYTES", 20_000)
     monkeypatch.setattr(run_limits, "ARCHIVE_SLACK_BYTES", 3000)
     monkeypatch.setattr(run_limits, "RESERVE_BYTES", 12_000)
@@ -198,7 +198,7 @@ async def test_a_full_archive_rejects_a_flood_until_its_keys_are_an_hour_old(mon
         await pass_retention_time(world, 3600)
         with pytest.raises(DefiniteError, match="too recent"):
             await submit(world)
-        assert [await submit(world, key=f"key-{n}") for n in range(len(accepted))] == accepted
+        assert [await submit(world, key=f"auto-{n}") for n in range(len(accepted))] == accepted
         assert not alerts(world, "results-deleted-early")
 
         await pass_retention_time(world, 600)
@@ -209,6 +209,22 @@ async def test_a_full_archive_rejects_a_flood_until_its_keys_are_an_hour_old(mon
         assert await world.get(runs.GET, quiet["ID"]) == quiet
         [alert] = await world.until(lambda: alerts(world, "results-deleted-early"))
         assert 'job "work"' in alert.cause
+
+
+async def test_a_full_archive_keeps_the_keys_that_callers_chose_for_the_whole_retention(
+    monkeypatch,
+):
+    monkeypatch.setattr(run_limits, "MAX_ARCHIVE_BYTES", 20_000)
+    monkeypatch.setattr(run_limits, "ARCHIVE_SLACK_BYTES", 3000)
+    monkeypatch.setattr(run_limits, "RESERVE_BYTES", 12_000)
+    async with running() as world:
+        await world.register(work())
+        accepted = []
+        await until_rejected(world, accepted, prefix="invoice")
+        await pass_retention_time(world, 6 * 86_400)
+        assert [await submit(world, key=f"invoice-{n}") for n in range(len(accepted))] == accepted
+        await pass_retention_time(world, 2 * 86_400)
+        assert (await submit(world, key="invoice-0"))["ID"] != accepted[0]["ID"]
 
 
 async def test_too_many_unsent_notices_reject_runs_and_none_is_lost(monkeypatch, receiver):

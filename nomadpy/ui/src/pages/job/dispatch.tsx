@@ -26,7 +26,7 @@ export function Dispatch({ job }: { job: Job }) {
   const progress = useSignal("");
   const reset = async () => {
     files.value = [];
-    key.value = crypto.getRandomValues(new Uint32Array(4)).join("-");
+    key.value = `auto-${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
   };
   const showProgress = (fraction: number) => {
     if (files.value.length) progress.value = fraction < 1 ? `Uploading: ${percent(fraction)}` : "Storing the files…";
