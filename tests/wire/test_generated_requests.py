@@ -72,7 +72,7 @@ NEVER_SUCCEEDS = (
     "/v1/acl/binding-rule/",
     "/v1/scaling/policy/",
     "/v1/volume/host/",
-    "/v1/client/volumes/export",
+    "/v1/client/volumes/",
     "/v1/volume/csi/",
     "/v1/volumes/external",
     "/v1/volumes/snapshot",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.volume_contents import DigestRequest
 from nomadpy.models.nodes.volume_transfer import (
     ComposeCopyRequest,
     ComposeProjectRequest,
@@ -19,10 +21,15 @@ from nomadpy.models.nodes.volume_transfer import (
 )
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.methods import moving
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.errors import NotFoundError
 
 if TYPE_CHECKING:
     from nomadpy.agent.volumes.capture.node import Captures
     from nomadpy.agent.volumes.moving.transfers import Transfers
+
+_CONCURRENT_DIGESTS = 2
+"""Large or hung volumes must not take all of the agent's threads."""
 
 
 def serve_moving(
@@ -33,6 +40,7 @@ def serve_moving(
     guard: VolumeGuard,
 ) -> None:
     """Register the RPC handlers."""
+    digest_slots = asyncio.Semaphore(_CONCURRENT_DIGESTS)
 
     def transfers() -> Transfers:
         from nomadpy.agent.volumes.moving.transfers import Transfers
@@ -48,6 +56,24 @@ def serve_moving(
     async def export(_context: object, request: VolumeExportRequest, stream: Stream) -> None:
         await transfers().export(request, stream)
 
+    async def digest(_context: object, request: DigestRequest) -> Answer:
+        from nomadpy.agent.volumes.moving.digests import digest_directory
+
+        wanted = request.namespace, request.volume_id
+        record = next((row for row in volumes.ready() if (row.namespace, row.id) == wanted), None)
+        if record is None:
+            raise NotFoundError("the volume is not available on this node")
+        # A copy whose newer version is on another node says nothing about what was written.
+        await guard.check(record)
+        await digest_slots.acquire()
+        scan = asyncio.get_running_loop().run_in_executor(
+            None, digest_directory, record.path, request, SystemClock.monotonic
+        )
+        # The thread outlives a canceled call, and keeps its slot until it ends.
+        scan.add_done_callback(lambda _: digest_slots.release())
+        return Answer(body=msgspec.json.encode(await asyncio.shield(scan)))
+
+    registry.register(moving.DIGEST_VOLUME, digest)
     registry.register(moving.COMPOSE_PROJECT, describe)
     registry.register_stream(moving.COPY_COMPOSE_DATA, copy)
     registry.register_stream(moving.EXPORT_VOLUMES, export)

@@ -1,4 +1,4 @@
-"""/v1/client/compose-project and /v1/client/volumes/export: move data from Docker Compose into volumes, and out of them."""
+"""/v1/client/compose-project and /v1/client/volumes: move data from Docker Compose into volumes, and out of them."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from aiohttp import web
 
 from nomadpy.api.context import AnyRoute, Api, Route, StreamRoute
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import go_bool, token_of
+from nomadpy.api.request import go_bool, go_int, query_options, token_of
 from nomadpy.api.response import body_response, stream_response
 from nomadpy.api.routes.client import node_id_of
+from nomadpy.models.nodes.volume_contents import DigestRequest
 from nomadpy.models.nodes.volume_transfer import (
     ComposeCopyRequest,
     ComposeProjectRequest,
@@ -56,7 +57,24 @@ async def export_volumes(api: Api, request: web.Request) -> web.StreamResponse:
         return await stream_response(request, stream, content_type=_EVENTS)
 
 
+async def digest_volume(api: Api, request: Request) -> Reply:
+    """GET /v1/client/volumes/digest?node_id=&volume_id=&mount_points=PATH:PATH&max_bytes=."""
+    limit = request.query.get("max_bytes")
+    call = DigestRequest(
+        node_id=node_id_of(api, request),
+        namespace=query_options(api, request).namespace,
+        volume_id=request.query.get("volume_id", ""),
+        mount_points=tuple(filter(None, request.query.get("mount_points", "").split(":"))),
+        max_bytes=go_int(limit, "max_bytes") if limit else None,
+        token=token_of(request),
+    )
+    method = moving.DIGEST_VOLUME
+    response = await api.caller.call(method, call, timeout_s=method.node_wait_s)
+    return await body_response(request, response.body, {})
+
+
 ROUTES: list[AnyRoute] = [
+    Route("GET", "/v1/client/volumes/digest", digest_volume),
     Route("GET", "/v1/client/compose-project", compose_project),
     StreamRoute("POST", "/v1/client/compose-project/copy", copy_compose_data),
     StreamRoute("GET", "/v1/client/volumes/export", export_volumes),

@@ -13,6 +13,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view
 from nomadpy.models.nodes.compose_project import ComposeProject
 from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.nodes.volume_contents import VolumeDigest
 from nomadpy.models.nodes.volume_transfer import MAX_CHUNK_BYTES, TransferEvent
 from nomadpy.runtime.printable import one_line
 
@@ -47,6 +48,21 @@ def copy_compose_data(
     path = "/v1/client/compose-project/copy"
     with contextlib.closing(_transfer(client, "POST", path, query, doing)) as events:
         return next(event for event, _ in events if event.kind == "done")
+
+
+def volume_digest(
+    client: Client, volume: HostVolumeStub, mount_points: Sequence[str], max_bytes: int | None
+) -> VolumeDigest:
+    """Have a volume's node summarize its files. See `DigestRequest`."""
+    query = {
+        "namespace": volume.namespace,
+        "node_id": volume.node_id,
+        "volume_id": volume.id,
+        "mount_points": ":".join(mount_points),
+        "max_bytes": None if max_bytes is None else str(max_bytes),
+    }
+    doing = f'reading volume "{volume.name}"'
+    return view(VolumeDigest, client.get("/v1/client/volumes/digest", query, doing=doing))
 
 
 def export_volumes(client: Client, volumes: Sequence[HostVolumeStub]) -> Events:

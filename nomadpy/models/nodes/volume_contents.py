@@ -6,6 +6,7 @@ import posixpath
 import re
 from typing import Literal
 
+from nomadpy.models.base import Wire
 from nomadpy.models.calls.base import Call
 
 Contents = Literal["plain", "partly plain", "state", "unknown"]
@@ -16,6 +17,8 @@ Contents = Literal["plain", "partly plain", "state", "unknown"]
 - unknown: the volume is missing or unreadable.
 """
 
+DIGEST_TIMEOUT_S = 45
+"""How long a node reads a volume for its digests."""
 _PLAIN_DIRECTORY = re.compile(r"(.*[._-])?(assets|logs?|media|static|staticfiles|uploads?)")
 
 
@@ -31,6 +34,28 @@ class InspectReply(Call, frozen=True, kw_only=True):
     """`contents` is one of `Contents`. It is a string so that a newer node can add a value."""
 
     contents: str
+
+
+class DigestRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Client.DigestVolume. mount_points: the relative paths of the empty files to skip. max_bytes: for all files together."""
+
+    node_id: str = ""
+    namespace: str = ""
+    volume_id: str = ""
+    mount_points: tuple[str, ...] = ()
+    max_bytes: int | None = None
+    token: str = ""
+
+
+class VolumeDigest(Wire, frozen=True, kw_only=True):
+    """The digests of a volume's files, with and without their owners and modes.
+
+    Both are empty if the volume exceeds the requested size or is changing, or if `problem` says why it was not read.
+    """
+
+    exact: str = ""
+    contents: str = ""
+    problem: str = ""
 
 
 def is_named_for_plain_files(path: str) -> bool:

@@ -1097,6 +1097,12 @@ def test_only_an_operator_exports_a_stack_or_moves_a_hosts_data_in(cluster, team
             assert os.listdir(empty["HostPath"]) == []
             assert statuses([cluster.api], method, path, namespace=team, **query) == {200}
         assert os.listdir(empty["HostPath"]) == ["row"]
+        digest = "GET", "/v1/client/volumes/digest"
+        query = {"node_id": node_id, "volume_id": volume["ID"]}
+        other = "b" if team == "a" else "a"
+        assert statuses([teams[team]["deployer"]], *digest, namespace=team, **query) == {200}
+        assert statuses(teams[other].values(), *digest, namespace=team, **query) == {403}
+        assert statuses([teams[other]["deployer"]], *digest, namespace=other, **query) == {404}
         cluster.api.delete(f"/v1/volume/host/{empty['ID']}", namespace=team)
 
         assert "management token" in stacks.cli(team, "stack", "export", team, status=1)

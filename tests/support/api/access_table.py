@@ -304,6 +304,7 @@ ROWS = [
         query="node_id=00000000-0000-0000-0000-000000000000",
     ),
     Row("POST", "/v1/client/compose-project/copy", "management", 400, query="node_id={node}"),
+    Row("GET", "/v1/client/volumes/digest", "namespace:read-fs", 404, query="node_id={node}"),
     Row("GET", "/v1/client/volumes/export", "management", 400, query="node_id={node}"),
     Row("GET", "/v1/client/metadata", "node:read", query="node_id={node}"),
     Row("GET", "/v1/client/identity", "node:read", query="node_id={node}"),
