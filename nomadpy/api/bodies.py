@@ -287,13 +287,15 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     """The body of PUT /v1/releases.
 
     Jobs are in dependency order. The jobs of each of the UpdateGroups update one at a time. A DryRun only admits the jobs, as
-    if those in Removed were gone. With IgnoreRequests, server errors do not fail the release.
+    if those in Removed were gone. With IgnoreRequests, server errors do not fail the release. With RollbackTo, the jobs that
+    others need to complete are scaled to zero unless RunMigrations is set.
     """
 
     stack: str = ""
     jobs: list[ReleaseJob] | None = None
     update_groups: list[list[str]] | None = None
     rollback_to: int = 0
+    run_migrations: bool = False
     origin: ReleaseOrigin | None = None
     ignore_requests: bool = False
     dry_run: bool = False

@@ -29,6 +29,7 @@ async def _submit(api: Api, request: Request) -> Reply:
         jobs=tuple(_job_write(entry or {}, options.namespace, region) for entry in entries),
         update_groups=tuple(map(tuple, body.update_groups or ())),
         rollback_to=body.rollback_to,
+        run_migrations=body.run_migrations,
         origin=body.origin or ReleaseOrigin(),
         ignore_requests=body.ignore_requests,
         dry_run=body.dry_run,

@@ -13,13 +13,14 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Release.Submit.
 
     jobs: in dependency order. update_groups: the IDs of jobs that update one at a time. removed: for a dry run, the jobs that
-    the submitter removes first.
+    the submitter removes first. run_migrations: a rollback runs the migrations among its jobs instead of skipping them.
     """
 
     stack: str
     jobs: tuple[JobWrite, ...] = ()
     update_groups: tuple[tuple[str, ...], ...] = ()
     rollback_to: int = 0
+    run_migrations: bool = False
     origin: ReleaseOrigin = ReleaseOrigin()
     ignore_requests: bool = False
     dry_run: bool = False

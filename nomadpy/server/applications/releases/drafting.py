@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.migrations import migrations_of, without_instances
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.calls import ReleaseSubmit
 from nomadpy.models.stacks.history import (
@@ -34,7 +35,6 @@ from nomadpy.models.stacks.release import (
 from nomadpy.server.applications.releases.ordering import one_at_a_time
 from nomadpy.server.applications.releases.progress import runs_other_version
 from nomadpy.server.applications.releases.record import stack_jobs
-from nomadpy.server.applications.releases.roles import migrations_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec
 
@@ -49,6 +49,14 @@ def draft(
     dependents = current | jobs if request.rollback_to else jobs
     migrations = {job_id for job in dependents.values() for job_id in migrations_of(job)}
     steps = [_step(job, state, is_migration=job.id in migrations) for job in jobs.values()]
+    if request.rollback_to and not request.run_migrations:
+        # The old version of a migration could drop the newer columns, along with their data.
+        steps = [replace(step, skipped=step.is_migration) for step in steps]
+        staged = staged | {
+            step.job_id: replace(staged[step.job_id], job=without_instances(jobs[step.job_id]))
+            for step in steps
+            if step.skipped
+        }
     if request.rollback_to:
         # A migration that stays as it is can still hold up the rollback, if it has failed.
         unchanged = [

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.migrations import migrations_of, without_instances
 from nomadpy.jobspec.releases import with_current_counts
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
@@ -20,7 +21,7 @@ from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StagedJob, StoredRelease
 from nomadpy.server.applications.releases.ordering import one_at_a_time
-from nomadpy.server.applications.releases.roles import migrations_of, own_data
+from nomadpy.server.applications.releases.roles import own_data
 from nomadpy.state.engine.snapshot import Snapshot
 
 
@@ -121,12 +122,6 @@ def _with_remedy(stay: _Stay, job: Job) -> str:
     if is_converted(job.meta):
         return f"{stay.reason}; to revert it, set `deploy.update_config.failure_action: rollback`"
     return f"{stay.reason}; to revert it, set `auto_revert = true`"
-
-
-def without_instances(job: Job) -> Job:
-    """Scale a migration to zero, which satisfies the jobs that wait for it."""
-    groups = [replace(group, count=0) for group in job.task_groups or ()]
-    return replace(job, task_groups=groups, stop=False)
 
 
 def _targets(

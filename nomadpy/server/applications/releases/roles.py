@@ -1,23 +1,18 @@
-"""Tell a stack's migrations, workers and stateful services apart. Pure."""
+"""Tell a stack's workers and stateful services apart. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
-from nomadpy.jobspec.dependencies import COMPLETE
-from nomadpy.models.jobs.job import Dependency, Job, all_services
+from nomadpy.jobspec.migrations import local_waits
+from nomadpy.models.jobs.job import Job, all_services
 from nomadpy.models.jobs.shared_mounts import SHARED_KEY
-
-
-def migrations_of(job: Job) -> list[str]:
-    """Return the other jobs in its namespace that a job needs to complete."""
-    return [wait.job for wait in _waits(job) if wait.condition == COMPLETE]
 
 
 def workers_among(jobs: Sequence[Job]) -> set[str]:
     """Return the IDs of the jobs that no request seems to need: they have no port, no data and no dependents."""
-    needed = {wait.job for job in jobs for wait in _waits(job)}
+    needed = {wait.job for job in jobs for wait in local_waits(job)}
     return {job.id for job in jobs if not (job.id in needed or _has_port(job) or own_data(job))}
 
 
@@ -34,16 +29,6 @@ def own_data(job: Job) -> list[DataMount]:
         for mount in data_mounts(job)
         if not (mount.read_only or mount.source.endswith((".sock", "/localtime")))
         if (mount.task, mount.target) not in shared
-    ]
-
-
-def _waits(job: Job) -> list[Dependency]:
-    lists = (job.depends_on, *(group.depends_on for group in job.task_groups or ()))
-    return [
-        wait
-        for waits in lists
-        for wait in waits or ()
-        if wait.namespace in ("", job.namespace) and wait.job not in ("", job.id)
     ]
 
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from nomadpy.jobspec.migrations import migrations_of, without_instances
 from nomadpy.jobspec.releases import copies_of, with_current_counts
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.history import DEPLOYED, FAILED, SUPERSEDED
@@ -33,8 +34,8 @@ from nomadpy.server.applications.releases.progress import (
     is_serving,
     progress_of,
 )
-from nomadpy.server.applications.releases.reverting import plan_revert, without_instances
-from nomadpy.server.applications.releases.roles import migrations_of, workers_among
+from nomadpy.server.applications.releases.reverting import plan_revert
+from nomadpy.server.applications.releases.roles import workers_among
 
 _OUTAGE_NOTE = (
     "The previous release began to fail in the same way during the update, so the cause is probably outside the stack. "

@@ -11,6 +11,7 @@ from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec import releases
 from nomadpy.jobspec.data_mounts import detach_warnings
 from nomadpy.jobspec.diff import diff_jobs
+from nomadpy.jobspec.migrations import without_old_migration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import Read
@@ -241,12 +242,17 @@ class JobReads:
             history, current = releases.releases(versions), versions[0]
             target = releases.rollback_target(history)
             restored = releases.with_current_counts(target, current)[0] if target else None
+            warnings: list[str] = []
+            if restored:
+                dependents = snapshot.jobs_with_dependencies()
+                restored, warnings = without_old_migration(restored, dependents)
+                warnings += detach_warnings(current, restored)
             plan = JobRollbackPlan(
                 current_version=current.version,
                 current_release_stable=any(job.stable for job in history[0]),
                 target_version=target.version if target else None,
                 diff=diff_jobs(current, restored) if restored else None,
-                warnings="\n".join(detach_warnings(current, restored)) if restored else "",
+                warnings="\n".join(warnings),
             )
             return Found(index=max(job.modify_index for job in versions), value=plan)
 

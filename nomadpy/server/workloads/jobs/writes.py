@@ -11,6 +11,7 @@ from nomadpy.fsm import commands
 from nomadpy.jobspec import releases
 from nomadpy.jobspec.data_mounts import detach_warnings
 from nomadpy.jobspec.findings.report import has_templates
+from nomadpy.jobspec.migrations import without_old_migration
 from nomadpy.jobspec.schedules.periodic import is_periodic
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
 from nomadpy.jobspec.validation.limits import is_large
@@ -359,6 +360,7 @@ class JobWrites:
         revived = self._revive(earlier, snapshot)
         remember = core.log_format() >= SCALED_COUNTS
         revived = reverted(revived, job, snapshot, remember=remember)
+        revived, skipped = without_old_migration(revived, snapshot.jobs_with_dependencies())
         unmet = await self._enforcement.check(snapshot, revived, context.principal)
         if self._changed_since(snapshot, job):
             return await self.revert(context, request)
@@ -366,7 +368,7 @@ class JobWrites:
             revived,
             request.options,
             submission=snapshot.job_submission(job.namespace, job.id, version),
-            warnings=format_warnings([*unmet, *detach_warnings(job, revived)]),
+            warnings=format_warnings([*skipped, *unmet, *detach_warnings(job, revived)]),
             enforce_index=job.job_modify_index if prior is not None else None,
         )
 
@@ -382,6 +384,8 @@ class JobWrites:
         reject_denied_mounts(context.principal.rights, target)
         restored, warnings = releases.with_current_counts(target, job)
         restored = self._revive(restored, snapshot)
+        restored, skipped = without_old_migration(restored, snapshot.jobs_with_dependencies())
+        warnings += skipped
         warnings += detach_warnings(job, restored)
         warnings += await self._enforcement.check(snapshot, restored, context.principal)
         response = await self._put(

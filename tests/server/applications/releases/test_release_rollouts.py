@@ -145,11 +145,25 @@ async def test_a_release_that_fails_on_an_unchanged_migration_names_the_jobs_tha
         )
 
 
+@pytest.mark.parametrize("is_requested", [False, True])
+async def test_a_rollback_runs_the_old_migration_only_on_request(is_requested):
+    async with stack() as app:
+        for version in (1, 2):
+            await app.up(migration(version), web(version, needs="migrate"))
+        release = await app.up(
+            migration(1), web(1, needs="migrate"), rollback_to=1, run_migrations=is_requested
+        )
+        assert (release.status, app.started[-1]) == ("deployed", ("web", 1))
+        assert app.started.count(("migrate", 1)) == (2 if is_requested else 1)
+
+
 async def test_a_rollback_completes_although_the_old_migration_fails():
     async with stack() as app:
         for version in (1, 2):
             await app.up(migration(version), web(version, needs="migrate"))
-        release = await app.up(migration(1, fails=True), web(1, needs="migrate"), rollback_to=1)
+        release = await app.up(
+            migration(1, fails=True), web(1, needs="migrate"), rollback_to=1, run_migrations=True
+        )
         assert "The schema stays" in release.notes[0]
         assert app.running() == [("web", 1)]
         assert await app.history() == ["deployed", "rolled back", "deployed"]
