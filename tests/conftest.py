@@ -27,6 +27,9 @@ from tests.support import retries, selection
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 os.environ["AWS_ENDPOINT_URL_EC2"] = "http://127.0.0.1:1"
 
+# Without a terminal, `up` would watch each release for half a minute. The tests of that default remove this.
+os.environ["NOMADPY_MONITOR"] = "false"
+
 repair_timeouts()
 # With Python's default threshold of 700, garbage collection takes a fifth of test collection time.
 gc.set_threshold(20_000)

@@ -12,7 +12,7 @@ from typing import Annotated
 
 import msgspec
 
-from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs
+from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs, Sandbox
 from nomadpy.importers.service_inputs import ProjectIdentity
 from nomadpy.importers.stack_storage import Tree
 from nomadpy.importers.target import ImageSource
@@ -45,6 +45,7 @@ class SavedProject(msgspec.Struct, omit_defaults=True):
     identity: ProjectIdentity = ProjectIdentity()
     job_digests: set[str] = set()
     """The job specifications that were deployed from it."""
+    sandbox: Sandbox | None = None
 
     def __repr__(self) -> str:
         """Omit the secrets."""
@@ -69,7 +70,7 @@ class SavedProject(msgspec.Struct, omit_defaults=True):
             else:
                 self.contents[os.path.abspath(path)] = data
 
-        self.paths = list(map(os.path.abspath, inputs.paths))
+        self.paths, self.sandbox = list(map(os.path.abspath, inputs.paths)), inputs.sandbox
         return dataclasses.replace(inputs, load=load, list_files=list_files, on_read=on_read)
 
     def replaying(self, inputs: Inputs) -> Inputs:

@@ -7,7 +7,6 @@ collide with others.
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,12 +19,15 @@ from nomadpy.models.allocations.written_file import (
 )
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.nodes.compose_project import ComposeData
+from nomadpy.models.nodes.volume_contents import VolumeDigest
 
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
 FROM_DOCKER = "docker"
 FROM_HOST = "host:"
 """The start of the origin of a volume that was copied on a host; see `host_origin`."""
+KEPT = "kept"
+"""The baseline of a volume that the user has chosen to keep, whatever the local files hold."""
 
 
 class Backing(NamedTuple):
@@ -76,6 +78,27 @@ class Uploader(Protocol):
         """Return the reference of an image that contains it."""
 
 
+class Comparer(Protocol):
+    """Reads both sides of a mounted directory or file that has a volume."""
+
+    def local_contents(self, path: str) -> str:
+        """Return its `TreeDigest.contents`, or "" if this machine lacks it or cannot read it."""
+
+    def read_volume(self, name: str, max_bytes: int | None) -> VolumeDigest:
+        """Return a volume's digests."""
+
+    def is_edited(self, path: str, file: WrittenFile) -> bool:
+        """Whether a local file differs both from the deployed one and from what the service has made of that."""
+
+
+class Conflict(NamedTuple):
+    """A mounted path whose local files cannot be deployed without the user's choice. reason: a predicate of the path."""
+
+    path: str
+    reason: str
+    has_volume: bool = True
+
+
 @dataclass
 class Deployed:
     """A stack's current state in the cluster. The defaults describe a new stack."""
@@ -86,6 +109,8 @@ class Deployed:
     """The generation of each volume that is in use."""
     origins: Mapping[str, str] = field(default_factory=dict)
     """What each generation was seeded from."""
+    baselines: Mapping[str, str] = field(default_factory=dict)
+    """The local contents that each generation corresponds to; see compose/local_edits.py."""
     paths: Mapping[str, Backing] = field(default_factory=dict)
     """The recorded decision for each mounted directory."""
     mounts: Mapping[str, Mapping[str, Backing]] = field(default_factory=dict)
@@ -139,7 +164,11 @@ class StackStorage:
     map_host_dirs: bool = False
     reseed: frozenset[str] = frozenset()
     """The absolute paths and volume names whose contents the user wants replaced."""
+    keep: frozenset[str] = frozenset()
+    """The same, for those whose local files the user never wants deployed."""
     uploader: Uploader | None = None
+    comparer: Comparer | None = None
+    """None if the conversion ignores local edits."""
     mounts_images: bool = False
     """Whether the cluster supports `image_mount`."""
     creates_volumes: bool = True
@@ -162,6 +191,16 @@ class StackStorage:
     paths: dict[str, Backing] = field(default_factory=dict)
     replaced: set[str] = field(default_factory=set)
     """The volumes, host paths and `reseed` entries that are replaced at the user's request."""
+    baselines: dict[str, str] = field(default_factory=dict)
+    """The new values for `Deployed.baselines`."""
+    edited: dict[str, str] = field(default_factory=dict)
+    """The local path of each new generation that deploys an edit."""
+    conflicts: dict[str, Conflict] = field(default_factory=dict)
+    """By generation."""
+    kept_paths: set[str] = field(default_factory=set)
+    """The entries of `keep` that apply to a mount."""
+    uninspected: dict[str, str] = field(default_factory=dict)
+    """Why each task's image could not be checked for VOLUME paths."""
     uncopied: dict[str, Sequence[str]] = field(default_factory=dict)
     """The Docker volumes that could have seeded each new volume."""
     unprotected: list[tuple[str, str]] = field(default_factory=list)
@@ -178,8 +217,6 @@ class StackStorage:
     """Those, and the files that they extend or include."""
     kept: set[str] = field(default_factory=set)
     """The variables that only the running release has."""
-    unsupported: dict[str, list[str]] = field(default_factory=dict)
-    """The options that each task's new mounts would lose."""
     pins: Mapping[str, ImagePin] = field(default_factory=dict)
     """An input: the digests to run, by task."""
     pin_max_ages_s: dict[str, float] = field(default_factory=dict)
@@ -199,23 +236,33 @@ class StackStorage:
     can_share_several_gpus: Callable[[], bool] = lambda: True
     empty_volumes: set[str] = field(default_factory=set)
     """The keys of the new volumes and writable mounts that are not copied from a host; see `ComposeHost.data_for`."""
+    equivalents: dict[str, str] = field(default_factory=dict)
+    """For those of them that need no copy if the host has the same: the host path that is mounted, or the local file's SHA-256."""
     source_host: ComposeHost | None = None
     """An input: the host whose data fills the volumes."""
     claimed: dict[str, Sequence[ComposeData]] = field(default_factory=dict)
     """That host's data which the stack gets or already has, by generation or local path."""
 
-    def volume(self, name: str, seed: Seed | None = None, *, replace: bool = False) -> str:
-        """Return the generation to mount. A new one is filled from `seed`."""
+    def volume(
+        self, name: str, seed: Seed | None = None, *, replace: bool = False, renew: bool = False
+    ) -> str:
+        """Return the generation to mount. A new one is filled from `seed`.
+
+        replace: start a new generation at the user's request. renew: start one because the current one has no data.
+        """
         if name not in self.chosen:
             current = self.deployed.generation(name)
             if replace or name in self.reseed:
                 self.replaced.add(name)
-            elif current:
+            elif current and not renew:
                 return self.chosen.setdefault(name, current)
-            names = itertools.chain([name], (f"{name}--{n}" for n in itertools.count(2)))
-            self.chosen[name] = next(
-                candidate for candidate in names if candidate not in self.deployed.volumes
-            )
+            # Earlier numbers may be free again, but `Deployed.generation` takes the highest for the newest.
+            numbers = [
+                int(other.removeprefix(name).removeprefix("--") or 1)
+                for other in self.deployed.volumes
+                if base_name(other) == name
+            ]
+            self.chosen[name] = f"{name}--{max(numbers) + 1}" if numbers else name
             if seed is not None:
                 self.seeds[self.chosen[name]] = seed
         return self.chosen[name]

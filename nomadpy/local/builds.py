@@ -62,6 +62,7 @@ class ImageBuilder:
         before_upload: Callable[[], object] = lambda: None,
         pull: bool = False,
         pins: Mapping[str, ImagePin] | None = None,
+        uploads: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         """attached: Docker inherits stdout and stderr, unless the listener is a `Meter`. Otherwise, only a failed build's error has its output.
 
@@ -69,7 +70,7 @@ class ImageBuilder:
 
         build_host: see `Docker`. pulled: images that the nodes are known to pull successfully. pull: update the private
         images that only the user can pull. pins: the deployed pins by tag, if the caller pins registry images. `provide` then
-        leaves private images to the caller.
+        leaves private images to the caller. uploads: returns the tag of each upload that runs, or "" if that is unknown.
         """
         self._client, self._namespace, self._attached = client, namespace, attached
         self._docker, self._pulled, self._before_upload = builder(build_host), pulled, before_upload
@@ -78,7 +79,8 @@ class ImageBuilder:
         self._uploaded: dict[str, str] = {}
         self._claims, self._upload_lock = BlobClaims(), threading.Lock()
         self._is_concurrent, self._pull = False, pull
-        self._pins = pins
+        self._pins, self._uploads = pins, uploads
+        self._docker_errors: dict[str, str] = {}
         self._found_locally: set[str] = set()
         self.architectures: dict[str, list[str]] = {}
         """By tag, the CPUs of the nodes that may run an image, or none to allow any. The default is the default node pool's."""
@@ -218,11 +220,41 @@ class ImageBuilder:
         docker, image = self._find(source, self._architecture(source, name))
         if image and (source.local_only or self._is_own_build(source, docker, image)):
             return self._upload(source, name, docker, image)
+        if image is None and not self._pull and (upload := self._deployed_upload(tag)):
+            return upload
         if self._pins is not None or source.has_login or not self.needs_own_login(tag):
             return tag
         if image is None or self._pull or not self._can_run(source, image):
             image = self.pull_private(tag)
         return self.upload_private(tag, image) if image else tag
+
+    def _deployed_upload(self, tag: str) -> str:
+        """Return the upload that runs under a tag that this machine cannot supply, or "". A registry's image may be unrelated."""
+        prefix = f"{PREFIX}{valid_name(_name_of(tag))}@"
+        uploads = {
+            upload: of for upload, of in self._uploads().items() if upload.startswith(prefix)
+        }
+        problem = self._docker_errors.get(tag)
+        for upload in (upload for upload, of in uploads.items() if of == tag):
+            if self._pins is not None and self.needs_own_login(tag):
+                return ""  # The caller pins it.
+            cause = "Docker is unavailable" if problem else "Docker does not have that image"
+            self._client.warn(
+                one_line(
+                    f"Keeping the deployed upload of {tag}, because {cause}. To use the registry's image, add -pull."
+                )
+            )
+            return upload
+        if uploads and problem:
+            raise CliError(
+                each_line(
+                    [
+                        f"No jobs were changed: the stack runs an uploaded image, and Docker cannot be checked for {tag}: {problem}",
+                        "Start Docker, or to use the registry's image, add -pull.",
+                    ]
+                )
+            )
+        return ""
 
     def _is_own_build(self, source: ImageSource, docker: Docker, image: LocalImage) -> bool:
         """Whether the user's image of a tag is deployed instead of the registry's."""
@@ -309,7 +341,7 @@ class ImageBuilder:
             except CliError as error:
                 if docker.ssh_url or isinstance(error, DockerTimeoutError):
                     raise
-                problem = str(error)
+                problem = self._docker_errors[source.tag] = str(error)
         if source.local_only:
             raise CliError(f"Cannot save image {source.tag!r}: {problem}")
         return self._docker, None

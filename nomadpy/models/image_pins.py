@@ -108,11 +108,15 @@ class TagQueries(Wire, frozen=True, kw_only=True):
 
 
 class TagResult(Wire, frozen=True, kw_only=True):
-    """pins: one for each distinct image, newest first, or none because of `problem`. is_local: no registry has provided the image."""
+    """pins: one for each distinct image, newest first, or none because of `problem`. is_local: no registry has provided the image.
+
+    volumes: the VOLUME paths of such an image, if they are known.
+    """
 
     pins: list[ImagePin] = msgspec.field(default_factory=list)
     problem: str = ""
     is_local: bool = False
+    volumes: tuple[str, ...] | None = None
 
 
 class ServiceImage(Wire, frozen=True, kw_only=True):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Network
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import UsageError
@@ -12,14 +11,12 @@ from nomadpy.api_client.routes.lookups import readable
 from nomadpy.importers.inputs import Sandbox
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.stacks.reporting.probes import resolve
+from nomadpy.stacks.building.previews import allow_outside
 
 NO_PREVIEW_DISKS = "no node has loop devices (losetup) and mkfs.ext4"
 _MAX_NODES = 20
 _FIRST_PORTS = (12_000, 19_000)
 """Below the nodes' dynamic ports, with room for the 1,000 ports that a job can publish."""
-_JOB = re.compile(r"([A-Za-z0-9-]+/)?[\w-]+", re.ASCII)
-_HOST_NAME = re.compile(r"([\w-]{1,63}\.)+[A-Za-z][\w-]{0,62}", re.ASCII)
 _ADDRESS_VARIABLE = re.compile(r"\$\{?CHAOS_(URL|PORT_|STACK)")
 _VARIABLE = re.compile(r"\$\{?(CHAOS_(?:URL|PORT_|HOST)\w*)")
 
@@ -27,33 +24,8 @@ _VARIABLE = re.compile(r"\$\{?(CHAOS_(?:URL|PORT_|HOST)\w*)")
 def new_sandbox(allowed: Sequence[str], entropy: Entropy) -> Sandbox:
     """Return a sandbox with the exceptions of -allow-outside. Raises UsageError."""
     sandbox = Sandbox(first_port=int(entropy.uniform(*_FIRST_PORTS)))
-    for entry in allowed:
-        if entry == "network":
-            sandbox.is_open = True
-        elif entry == "commands":
-            sandbox.trusts_commands = True
-        elif _JOB.fullmatch(entry):
-            sandbox.jobs.append(entry)
-        else:
-            blocks = _blocks(entry)
-            sandbox.egress += blocks
-            if _HOST_NAME.fullmatch(entry):
-                sandbox.outside_names.update(dict.fromkeys(blocks, entry))
-    return sandbox
-
-
-def _blocks(entry: str) -> list[str]:
-    if _HOST_NAME.fullmatch(entry):
-        if addresses := [address for address in resolve(entry) or () if ":" not in address]:
-            return addresses
-        raise UsageError(f'-allow-outside "{entry[:80]}" has no IPv4 address. Use a CIDR block.')
-    try:
-        return [str(IPv4Network(entry))]
-    except ValueError as error:
-        raise UsageError(
-            f'-allow-outside "{entry[:80]}" must be a job ID, a host name, an IPv4 address or CIDR block, '
-            '"network" or "commands", without a port'
-        ) from error
+    sandbox.trusts_commands = "commands" in allowed
+    return allow_outside(sandbox, [entry for entry in allowed if entry != "commands"])
 
 
 def has_preview_disks(client: Client) -> bool:

@@ -325,6 +325,9 @@ class Client(BaseClient):
         keep_missing: bool = False,
         clear_missing: bool = False,
         ignore_mount_options: bool = False,
+        reseed: Strings = (),
+        keep_volumes: Strings = (),
+        start_empty: bool = False,
         accept: Strings = (),
         pull: bool = False,
         progress: Listener | None = None,
@@ -349,33 +352,59 @@ class Client(BaseClient):
                 keep_missing=keep_missing,
                 clear_missing=clear_missing,
                 ignore_mount_options=ignore_mount_options,
+                reseed=string_list(reseed, "reseed"),
+                keep_volumes=string_list(keep_volumes, "keep_volumes"),
+                start_empty=start_empty,
                 accept=string_list(accept, "accept"),
                 pull=pull,
             )
             return plan_project(client, sources)
 
     def plan_stack_rollback(
-        self, name: str, release: int | None = None, *, skip: Strings = (), prune: bool = False
+        self,
+        name: str,
+        release: int | None = None,
+        *,
+        skip: Strings = (),
+        prune: bool = False,
+        run_migrations: bool = False,
     ) -> StackPlan | None:
         """Return what `nomadpy stack rollback` would change, or None if the stack is already on that release."""
         from nomadpy.sdk._stacks import connect
         from nomadpy.stacks.operations.rollback import plan_rollback
 
         with connect(self._transport) as client:
-            return plan_rollback(client, name, release, skip=string_list(skip, "skip"), prune=prune)
+            return plan_rollback(
+                client,
+                name,
+                release,
+                skip=string_list(skip, "skip"),
+                prune=prune,
+                run_migrations=run_migrations,
+            )
 
     def deploy_stack(
         self,
         plan: StackPlan,
         *,
         allow_data_loss: bool = False,
+        monitor: bool | None = None,
+        ignore_requests: bool = False,
         timeout: timedelta | None = DEFAULT_TIMEOUT,
         progress: Listener | None = None,
     ) -> StackDeployment:
-        """Apply a plan, and wait until the stack is up. Raises ConflictError if it has changed since the plan."""
+        """Apply a plan, and wait as `nomadpy up` does without a terminal. Raises ConflictError if the stack has changed since the plan."""
         from nomadpy.sdk._stacks import deploy
 
-        return deploy(self._transport, plan, allow_data_loss, timeout, progress)
+        return deploy(
+            self._transport,
+            plan,
+            allow_data_loss,
+            timeout,
+            progress,
+            monitor=monitor,
+            ignore_requests=ignore_requests,
+        )
 
     def rollback_stack(self, name: str, release: int | None = None) -> StackDeployment | None:
         """Deploy the result of `plan_stack_rollback`, if there is one."""

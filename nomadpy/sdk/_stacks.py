@@ -30,6 +30,8 @@ from nomadpy.stacks.lock import DeployLock, StackBusyError
 from nomadpy.stacks.operations.status import StackNotFoundError, read_history
 from nomadpy.stacks.plan import StackPlan, plan_stack
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.releases.monitoring import watch_mode
+from nomadpy.stacks.reporting.url_checks import check_until_started, server_errors
 from nomadpy.stacks.rollout import Rollout
 
 
@@ -67,6 +69,9 @@ def deploy(
     allow_data_loss: bool,
     timeout: timedelta | None,
     progress: Listener | None,
+    *,
+    monitor: bool | None = None,
+    ignore_requests: bool = False,
 ) -> StackDeployment:
     """See Client.deploy_stack."""
     deadline = Deadline(timeout)
@@ -75,6 +80,8 @@ def deploy(
         DeployLock(client, timeout_s=deadline.remaining_s, sleep=current_scope().sleep) as lock,
     ):
         rollout, name = _TimedRollout(client, transport, deadline), plan.state.name
+        if not plan.scope.rollback_to:
+            rollout.watch_mode = watch_mode(monitor, is_interactive=False)
         if (namespace := plan.state.namespace) != (client.settings.namespace or "default"):
             raise errors.ValidationError(f'For this plan, use Client(namespace="{namespace}").')
         lock.acquire(namespace, name)
@@ -82,7 +89,12 @@ def deploy(
         if state.revision != plan.state.revision:
             raise errors.ConflictError(f'Stack "{name}" has changed since this plan. Plan again.')
         # Services may have written data outside their volumes in the meantime.
-        plan = plan_stack(client, state, plan.checked.stack, plan.scope._replace(lock=lock))
+        plan = plan_stack(
+            client,
+            state,
+            plan.checked.stack,
+            plan.scope._replace(lock=lock, ignore_requests=ignore_requests),
+        )
         plan.verify(client.settings, allow_data_loss=allow_data_loss)
         current_scope().sleep(0)
         deployer = Deployer(client, plan)
@@ -90,9 +102,11 @@ def deploy(
             applied = deployer.submit(allow_data_loss=allow_data_loss)
             applied.report_warnings(client.warn)
             if not deployer.finish(rollout.follow(applied.registered)):
-                return StackDeployment(
-                    name, deployer.number, addresses_of(client, plan.checked.stack)
-                )
+                urls = addresses_of(client, plan.checked.stack)
+                checked = [] if ignore_requests or plan.scope.rollback_to else urls
+                rollout.failures = server_errors(check_until_started(client, namespace, checked))
+                if not rollout.failures:
+                    return StackDeployment(name, deployer.number, urls)
             state = read_stack(client, namespace, name)
             advice = deployer.recovery_advice(read_history(client, state))
             details = deployer.release.details if deployer.release else []

@@ -353,5 +353,13 @@ def docker_nodes(client: Client) -> list[NodeListStub] | None:
     return [node for node in ready if _docker(node).healthy]
 
 
+def may_run_docker(client: Client) -> bool:
+    """Return False only if no node has Docker at all, whether it is ready or not."""
+    nodes = readable(client, "/v1/nodes", resources=True)
+    return nodes is None or any(
+        "docker" in (node.drivers or {}) for node in views(NodeListStub, nodes)
+    )
+
+
 def _docker(node: NodeListStub) -> DriverInfo:
     return (node.drivers or {}).get("docker") or DriverInfo()

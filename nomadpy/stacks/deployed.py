@@ -56,6 +56,7 @@ class StackState(NamedTuple):
             volumes=names,
             attached=self.record.attached | attached,
             origins=origins,
+            baselines={k: v for k, v in self.record.baselines.items() if k in names},
             paths=self.record.paths,
             mounts={task: mounts for job in self.specs for task, mounts in mounts_of(job).items()},
             reserved_mb={

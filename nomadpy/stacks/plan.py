@@ -12,7 +12,6 @@ import msgspec
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -21,13 +20,12 @@ from nomadpy.importers.service_inputs import ProjectIdentity
 from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.diff_text import diff_lines
-from nomadpy.jobspec.validation.hazards import shared_database_warnings
 from nomadpy.models.image_pins import PIN_KEY
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import JobDiff
+from nomadpy.models.jobs.health import SUCCEEDED
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import is_converted
-from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.runtime.clock import SystemClock
@@ -44,6 +42,7 @@ from nomadpy.stacks.data_changes import (
     was_edited,
 )
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
+from nomadpy.stacks.jobs import stack_jobs, task_names
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.record import warn_of_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
@@ -54,6 +53,8 @@ from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.reporting.schedules import schedule_notes
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
 from nomadpy.stacks.requests import job_versions
+from nomadpy.stacks.seeded_volumes import holds_only_local_files
+from nomadpy.stacks.selection import is_pre_start
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
 _HIDDEN = (
@@ -86,6 +87,8 @@ class Scope(NamedTuple):
     saved: SavedProject | None = None
     origin: ReleaseOrigin = ReleaseOrigin()
     ignore_requests: bool = False
+    runs_migrations: bool = False
+    """Whether a rollback runs the old migrations."""
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""
@@ -94,12 +97,14 @@ class Scope(NamedTuple):
 
 
 class StoredData(NamedTuple):
-    """What a plan needs to know beyond the jobs. files: by job. backed_up: the replaced volumes that have backups."""
+    """What a plan needs to know beyond the jobs. files: by job. superseded: see `StackPlan`."""
 
     discarded: list[Discarded]
     files: dict[str, list[FileChange]]
-    backed_up: set[str]
     returns: Sequence[Detached] = ()
+    superseded: frozenset[str] = frozenset()
+    succeeded_steps: Collection[str] = ()
+    """The jobs of the `pre_start` steps that have succeeded, which run again only if they change."""
 
 
 class JobChange(NamedTuple):
@@ -123,6 +128,8 @@ class StackPlan:
     returns: Sequence[Detached] = ()
     """The mounts that give way to data that their service had before, which needs no consent."""
     forecast: RevertForecast = field(default_factory=lambda: RevertForecast({}))
+    superseded: frozenset[str] = frozenset()
+    """The volumes that give way to another version of their local files, and that no service has written to."""
 
     @property
     def changed(self) -> bool:
@@ -193,8 +200,8 @@ class StackPlan:
         if not allow_data_loss:
             self.check_losses(settings, from_files=not self.scope.rollback_to)
             self._check_reseeded_files()
+            self._check_inspected()
             self._check_single_writer()
-            self._check_databases()
         if self.scope.rollback_to:
             self.check_volumes_exist()
 
@@ -254,6 +261,20 @@ class StackPlan:
             tail = "To keep a copy, first deploy without -reseed. To proceed anyway, add -allow-data-loss."
             raise CliError(each_line([head, *lines, tail]))
 
+    def _check_inspected(self) -> None:
+        stack = self.checked.stack
+        problems = stack.storage.uninspected if stack.storage else {}
+        tasks = sorted(
+            problems.keys() & {task for job in stack.jobs for task in task_names(job.job)}
+        )
+        if lines := [f"  {task}: {problems[task]}" for task in tasks]:
+            head = "No changes were made, because these images cannot be checked for VOLUME paths, whose data would be lost:"
+            tail = (
+                "Check the image's name and login, or start Docker on this machine. To deploy with only the "
+                "volumes that the Compose file lists, add -allow-data-loss."
+            )
+            raise CliError(each_line([head, *lines, tail]))
+
     def _check_single_writer(self) -> None:
         lines = [
             f"  {new} would write to {mount.label}, which {old.id} still uses"
@@ -266,19 +287,6 @@ class StackPlan:
                 "If you renamed it, add -prune to stop it first. To run both, add -allow-data-loss."
             )
             raise CliError(each_line([head, *lines, tail]))
-
-    def _check_databases(self) -> None:
-        changed = {change.job for change in self.changes if change.action != "unchanged"}
-        jobs = [view(Job, job.job) for job in self.checked.stack.jobs if job.id in changed]
-        lines = [
-            f"  {job.id}: {warning}"
-            for job in jobs
-            for group in job.task_groups or ()
-            for warning in shared_database_warnings(job, group)
-        ]
-        if lines:
-            head = "No changes were made, because a database would be damaged:"
-            raise CliError(each_line([head, *lines, "To proceed anyway, add -allow-data-loss."]))
 
     def check_volumes_exist(self) -> None:
         """Raise CliError if a job would be stopped in favor of a version whose volume has been deleted."""
@@ -304,6 +312,8 @@ class StackPlan:
             new = mounts_of(job.job).get(loss.task, {}).get(loss.target)
             return new is None or new.read_only or base_name(new.source) in storage.replaced
         source = loss.backing.source
+        if any(base_name(name) == base_name(_volume_of(loss)) for name in storage.edited):
+            return False  # A service has written to it since the conversion.
         if base_name(source.partition("/")[0] or source) in storage.replaced:
             return True
         old = view(Job, self.state.jobs.get(loss.job, {"ID": loss.job}))
@@ -333,7 +343,7 @@ def inspect_data(
     client: Client, state: StackState, checked: CheckedStack, scope: Scope
 ) -> StoredData:
     """Read the allocations, variables and volumes that a deployment replaces. Raises CliError."""
-    data, stack = StoredData([], {}, set()), checked.stack
+    data, stack = StoredData([], {}), checked.stack
     unsaved = {new.imported_path: new.imported for new in stack.variables if new.imported}
     for job, plan in checked.plans:
         if old := state.jobs.get(job.id):
@@ -344,15 +354,33 @@ def inspect_data(
                 )
     for job_id in scope.removed(state, stack):
         data.discarded.extend(discarded(client, state, state.jobs[job_id], None))
-    if storage := stack.storage:
-        created = set(storage.chosen.values()) - storage.deployed.volumes
-        replaced = {storage.deployed.generation(base_name(name)) for name in created}
-        for stub in views(HostVolumeStub, state.volumes):
-            if (name := stub.name.partition("[")[0]) in replaced:
-                volume = readable(client, f"/v1/volume/host/{stub.id}", namespace=stub.namespace)
-                if volume and view(HostVolume, volume).backup:
-                    data.backed_up.add(name)
-    return data._replace(returns=list(_returns(client, state, stack)))
+    superseded = frozenset(
+        name for name in _outgoing(state, stack) if holds_only_local_files(client, state, name)
+    )
+    steps = {job.id for job in state.specs if is_pre_start(job)}
+    succeeded = {
+        job.id
+        for job in (stack_jobs(client, state.name, state.namespace) if steps else ())
+        if job.id in steps and job.health and job.health.state == SUCCEEDED
+    }
+    returns = list(_returns(client, state, stack))
+    return data._replace(returns=returns, superseded=superseded, succeeded_steps=succeeded)
+
+
+def _outgoing(state: StackState, stack: Stack) -> set[str]:
+    """Return the volumes that give way to another of their generations."""
+    jobs = [view(Job, job.job) for job in stack.jobs]
+    return {
+        _volume_of(loss)
+        for job in jobs
+        for loss in (*detached(state.jobs.get(job.id, {}), job), *left_behind(state, job))
+        if base_name(_volume_of(loss)) in map(base_name, volume_sources(job) - {_volume_of(loss)})
+    }
+
+
+def _volume_of(loss: Detached) -> str:
+    """Return the volume's name without a subpath, or "" for a host path."""
+    return loss.backing.source.partition("/")[0] if loss.backing.kind == "volume" else ""
 
 
 def _returns(client: Client, state: StackState, stack: Stack) -> Iterator[Detached]:
@@ -378,27 +406,31 @@ def make_plan(
     deployed, changes = {job.id: job for job in state.specs}, []
 
     def losses(old: Job, new: Job | None) -> list[Loss]:
-        return [*detached(old, new), *(loss for loss in data.discarded if loss.job == old.id)]
+        left = [loss for loss in detached(old, new) if _volume_of(loss) not in data.superseded]
+        return [*left, *(loss for loss in data.discarded if loss.job == old.id)]
 
     for job, plan in checked.plans:
         old, new = deployed.get(job.id, Job()), view(Job, job.job)
         files, diff = data.files.get(job.id, []), view(JobPlanResponse, plan).diff
         action = _action(old, diff, files)
-        if action == "run again" and not scope.reruns:
+        if action == "run again" and (not scope.reruns or job.id in data.succeeded_steps):
             action = "unchanged"
         targets = {target for mounts in mounts_of(new).values() for target in mounts}
         files = [file for file in files if file.action != "removed" or file.target not in targets]
-        notes = [*image_notes(old, new), *map(str, files), *_changed_uploads(old, new)]
+        notes = [
+            *image_notes(old, new),
+            *map(str, files),
+            *_changed_uploads(old, new, data.superseded),
+        ]
         notes += schedule_notes(old, job.job, now_ns) if now_ns else ()
-        notes += _new_volumes(new, checked.stack.storage, data.backed_up)
+        notes += _new_volumes(new, checked.stack.storage)
         notes += overlap_notes(new) if action in ("create", "update") else ()
         diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
-        changes.append(
-            JobChange(job.id, action, [*losses(old, new), *left_behind(state, new)], notes, diff)
-        )
+        left = [loss for loss in left_behind(state, new) if _volume_of(loss) not in data.superseded]
+        changes.append(JobChange(job.id, action, [*losses(old, new), *left], notes, diff))
     removed = (deployed[job_id] for job_id in scope.removed(state, checked.stack))
     changes += [JobChange(old.id, "remove", losses(old, None)) for old in removed]
-    return StackPlan(changes, scope, state, checked, data.returns)
+    return StackPlan(changes, scope, state, checked, data.returns, superseded=data.superseded)
 
 
 def _action(old: Job, diff: JobDiff | None, files: list[FileChange]) -> Action:
@@ -411,7 +443,7 @@ def _action(old: Job, diff: JobDiff | None, files: list[FileChange]) -> Action:
     return "restart" if files else "unchanged"
 
 
-def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) -> Iterator[str]:
+def _new_volumes(job: Job, storage: StackStorage | None) -> Iterator[str]:
     if storage is None:
         return
     for name in sorted(volume_sources(job) - storage.deployed.volumes):
@@ -430,20 +462,19 @@ def _new_volumes(job: Job, storage: StackStorage | None, backed_up: set[str]) ->
                 line += f", from {source or 'the Docker volume on this machine'}"
             if previous := storage.deployed.generation(base_name(name)):
                 line += f', in place of "{previous}"'
-                line += ", WITHOUT its backup schedule" if previous in backed_up else ""
             elif name in storage.anonymous:
                 line += ", so updates stop the old instance first; if the data is disposable, use `tmpfs`"
             yield line
 
 
-def _changed_uploads(old: Job, new: Job) -> list[str]:
+def _changed_uploads(old: Job, new: Job, superseded: Collection[str]) -> list[str]:
     before = mounts_of(old)
     return [
         f"files at {target}: changed"
         for task, mounts in mounts_of(new).items()
         for target, backing in mounts.items()
-        if backing.source.startswith(PREFIX)
-        and before.get(task, {}).get(target, backing) != backing
+        if (previous := before.get(task, {}).get(target, backing)) != backing
+        and (backing.source.startswith(PREFIX) or previous.source in superseded)
     ]
 
 

@@ -43,7 +43,7 @@ def mount_key(task: str, target: str, location: str) -> str:
 
 
 class Record(msgspec.Struct, omit_defaults=True):
-    """Stored as JSON, so new fields need defaults. For `paths`, `attached` and `origins`, see `Deployed`."""
+    """Stored as JSON, so new fields need defaults. For `paths`, `attached`, `origins` and `baselines`, see `Deployed`."""
 
     releases: list[Release] = []
     paths: dict[str, Backing] = {}
@@ -79,6 +79,7 @@ class Record(msgspec.Struct, omit_defaults=True):
     """The schedules of erased volumes, whose earlier backups `up -restore` can still use."""
     left_readers: dict[str, list[DataMount]] = {}
     """By job, the read-only mounts of the volumes that `down` left behind, which an export needs."""
+    baselines: dict[str, str] = {}
 
 
 def load_record(client: Client, namespace: str, stack: str) -> Record | None:

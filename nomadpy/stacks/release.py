@@ -44,6 +44,11 @@ from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.releases import submission
 from nomadpy.stacks.releases.without_leader import DirectRelease
 from nomadpy.stacks.requests import Row
+from nomadpy.stacks.seeded_volumes import (
+    copy_backup_schedules,
+    delete_unused_generations,
+    holds_only_local_files,
+)
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
 from nomadpy.stacks.stored_inputs import JobInputs, save_inputs, save_project
@@ -106,6 +111,12 @@ class Deployer:
         def before_register() -> None:
             seeding.stop_writers(self._state)
             seeding.fill()
+            if self._stack.storage:
+                copy_backup_schedules(self._client, self._state, self._stack.storage)
+            if written := self._written_volumes():
+                raise CliError(
+                    f"No services were changed, because one may have written to {written} since the plan was made."
+                )
             if lock:
                 lock.confirm()
             self.save(begin)
@@ -145,7 +156,32 @@ class Deployer:
         # Until now, a failed update could return to a version that needs them.
         if not (status or is_detached):
             delete_moved_files(self._client, self._state, views(Job, self._registered))
+            self._retire_superseded()
         return status
+
+    def _written_volumes(self) -> str:
+        """List the volumes that the plan took for copies of local files, but that are no longer known to be."""
+        return ", ".join(
+            f'"{name}"'
+            for name in sorted(self.plan.superseded)
+            if not holds_only_local_files(self._client, self._state, name)
+        )
+
+    def _retire_superseded(self) -> None:
+        """The previous instances could write until they exited."""
+        state = self._state
+        if written := self._written_volumes():
+            previous = [str(release.number) for release in state.record.releases[-1:]]
+            words = ["-allow-data-loss", state.name, *previous]
+            back = format_command(
+                self._client.settings, "stack rollback", words, namespace=state.namespace
+            )
+            raise CliError(
+                f"The release is running, but its services lack what their previous instances may have written to {written} "
+                f"during the update. That data is kept. To return to it, run: {back}"
+            )
+        if self.plan.superseded:
+            delete_unused_generations(self._client, state, self.plan.superseded)
 
     def _stop_previous_writers(self) -> None:
         """A renamed database must have exited before it starts under its new name."""
@@ -195,6 +231,7 @@ class Deployer:
                 for name, origin in record.origins.items()
                 if name in storage.deployed.origins or name in storage.seeds
             }
+            record.baselines = {**storage.deployed.baselines, **storage.baselines}
             for job in self._stack.jobs:
                 old = view(Job, self._state.jobs.get(job.id, {}))
                 remember_mounts(record, old, view(Job, job.job), storage)

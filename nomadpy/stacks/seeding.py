@@ -5,7 +5,6 @@ The record marks each volume as incomplete before it is created, so an interrupt
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Iterable
 from functools import partial
@@ -22,7 +21,7 @@ from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.nodes.host_volume import HostVolumeStub, index_of
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import local_docker
-from nomadpy.stacks.building.data_images import DataImages, write_file_layer
+from nomadpy.stacks.building.data_images import DataImages, scan, write_file_layer
 from nomadpy.stacks.building.host_copies import copy_from_host, stopped_data
 from nomadpy.stacks.data_changes import written_files
 from nomadpy.stacks.deployed import StackState, read_stack
@@ -54,13 +53,20 @@ class Seeding:
             stopped_data(self._client, self._host, self._hosted.values())
         for seed in self._seeds.values():
             if not seed.written:
-                _check_not_in_use(self._client, seed)
+                _check_not_in_use(seed)
         images = DataImages(self._client, self._namespace)
         for name, seed in self._seeds.items():
             if seed.written:
                 self._upload_written(name, seed.written)
                 continue
             self._images[name] = [images.upload(seed.path)] if seed.path else []
+            if seed.path and scan(seed.path).digest != seed.origin:
+                raise CliError(
+                    one_line(
+                        f"No services were changed: {seed.path} changed while it was copied. Stop whatever "
+                        "writes to it, for example with `docker compose stop`, and try again."
+                    )
+                )
             for volume in seed.docker_volumes:
                 export = partial(local_docker.export_volume, volume)
                 source = f"the Docker volume {volume}"
@@ -160,19 +166,11 @@ def renew_replicas(client: Client, volumes: Iterable[HostVolumeStub]) -> None:
             )
 
 
-def _check_not_in_use(client: Client, seed: Seed) -> None:
+def _check_not_in_use(seed: Seed) -> None:
     """A copy of a database that is being written is corrupt."""
     for volume in seed.docker_volumes:
         if containers := local_docker.writers(volume):
             raise CliError(
                 f"No changes were made: {', '.join(containers)} can write to the Docker volume "
                 f"{volume} while it is copied. Run `docker compose stop` first."
-            )
-    with contextlib.suppress(CliError):
-        if seed.path and (containers := local_docker.writers(os.path.abspath(seed.path))):
-            client.warn(
-                one_line(
-                    f"{', '.join(containers)} can write to {seed.path} while it is copied. For a "
-                    "consistent copy, run `docker compose stop`, then deploy again with -reseed."
-                )
             )

@@ -125,15 +125,18 @@ def _freshness(image: ServiceImage) -> str:
     "stack rollback [options] [<stack>] [<release>]",
     "Return every service of a stack to the previous good release, or to the given one, along with the "
     "files and secrets that `up` uploaded for it.\n\n"
-    "Counts, the data in volumes, and variables that you wrote with `var set` do not change.",
+    "Counts, the data in volumes, and variables that you wrote with `var set` do not change. Migrations, which are the "
+    "services that others wait for to complete, do not run.",
     flags=(
         Flag(
             "dry-run", "Print the plan, which names the secrets that would be reverted, and exit."
         ),
         Flag("detach", "Exit after registering the jobs instead of monitoring them."),
         Flag("prune", "Remove the jobs that were added after that release."),
-        many(
-            "skip", "Leave this service as it is, such as a migration. Can be repeated.", "service"
+        many("skip", "Leave this service as it is. Can be repeated.", "service"),
+        Flag(
+            "run-migrations",
+            "Run that release's migrations. One that syncs the schema drops the newer columns and their data.",
         ),
         ALLOW_DATA_LOSS,
         *LOCKING,
@@ -156,6 +159,7 @@ def rollback(call: Call) -> int:
             number,
             skip=options.many("skip"),
             prune=options.on("prune"),
+            run_migrations=options.on("run-migrations"),
             lock=None if options.on("dry-run") else lock,
         )
         return 0 if plan is None else _roll_back(call, plan)
@@ -178,7 +182,7 @@ def _roll_back(call: Call, plan: StackPlan) -> int:
         )
         if deployer.number not in (0, plan.scope.rollback_to):
             say(f"The history lists this rollback as release {deployer.number}.")
-        if any(
+        if not plan.scope.runs_migrations and any(
             m.kind == "volume" and not m.read_only for job in state.specs for m in data_mounts(job)
         ):
             say(

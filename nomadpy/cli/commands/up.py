@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 
 from nomadpy.cli.commands.importing import (
     ALLOW_DATA_LOSS,
@@ -18,6 +19,7 @@ from nomadpy.cli.core.command import CONFIRMED, DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import parse_duration, say
+from nomadpy.cli.core.terminal import is_terminal
 from nomadpy.cli.files.variable_flags import VARIABLES
 from nomadpy.cli.progress.stacks import (
     conclude,
@@ -30,6 +32,7 @@ from nomadpy.cli.progress.stacks import (
     showing_deployment,
     with_stack_screen,
 )
+from nomadpy.importers.inputs import Sandbox
 from nomadpy.local.application import application_files
 from nomadpy.stacks.building import previews
 from nomadpy.stacks.building.project import identify, plan_project
@@ -39,10 +42,13 @@ from nomadpy.stacks.operations.redeploy import plan_redeploy
 from nomadpy.stacks.operations.removal import take_down
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.releases.monitoring import WatchMode, watch_mode
 
 _MONITOR = Flag(
     "monitor",
-    "Also wait for the three minutes in which failing requests revert the release, and fail if they do.",
+    "Wait for all three minutes in which crashes and failing requests revert the release, and fail if they do. Without "
+    "a terminal, the default is to wait for 30 seconds, and for the rest if a service is in trouble. -monitor=false does not "
+    "wait. Defaults to NOMADPY_MONITOR.",
 )
 _IGNORE_REQUESTS = Flag(
     "ignore-requests",
@@ -85,6 +91,12 @@ _SELECTION_FLAGS = (
         *APPLYING,
         PULL,
         text("ttl", "How long a preview lasts after this deployment. Defaults to 72h.", "duration"),
+        many(
+            "allow-outside",
+            "Let a preview connect to this host name, IPv4 address, CIDR block or job, or with `network`, to any address. "
+            "A database that its settings name must be listed itself. Can be repeated.",
+            "destination",
+        ),
         text(
             "build-host",
             "Build with this machine's Docker, over SSH. Defaults to NOMADPY_BUILD_HOST.",
@@ -113,6 +125,15 @@ _SELECTION_FLAGS = (
             "The previous volume is detached and kept. Can be repeated.",
             "path or volume",
         ),
+        many(
+            "keep-volume",
+            "Keep the cluster's data for a mounted directory or file, and ignore its local files until a -reseed. Can be repeated.",
+            "path",
+        ),
+        Flag(
+            "start-empty",
+            "Deploy without the data that the Compose project of the same name has on one of the cluster's hosts.",
+        ),
         Flag(
             "copy-volumes",
             "Copy in the data of the stopped Compose project of the same name: its Docker volumes on this machine, or with a "
@@ -140,11 +161,20 @@ def up(call: Call) -> int:
     options, branch = call.options, call.options.text("preview")
     if options.on("wait"):
         options.given.pop("detach", None)
-    _reject_detached_monitor(call)
+    mode = _watch_mode(call)
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
     show_preparation(call, sources.build_host)
     restores = options.on("restore") or "restore-from" in options.given
+    if options.on("start-empty") and sources.copy_volumes:
+        raise UsageError("-start-empty cannot be combined with -copy-volumes or -copy-from")
+    if options.many("allow-outside") and "preview" not in options.given:
+        raise UsageError("-allow-outside requires -preview")
+    sources = dataclasses.replace(
+        sources,
+        keep_volumes=options.many("keep-volume"),
+        start_empty=options.on("start-empty") or restores,
+    )
     if options.on("dry-run"):
         if restores or options.given.keys() & {"preview", "ttl"}:
             raise UsageError("-dry-run cannot be combined with -restore or -preview")
@@ -153,8 +183,10 @@ def up(call: Call) -> int:
     if "preview" in options.given:
         if restores:
             raise UsageError("A preview's volumes cannot be restored")
+        sandbox = previews.allow_outside(Sandbox(), options.many("allow-outside"))
+        sources = dataclasses.replace(sources, sandbox=sandbox)
         return _deploy_preview(
-            call, sources, branch, parse_duration(options.text("ttl", "72h")) or 0
+            call, sources, branch, parse_duration(options.text("ttl", "72h")) or 0, mode
         )
     if "ttl" in options.given:
         raise UsageError("-ttl requires -preview")
@@ -163,7 +195,7 @@ def up(call: Call) -> int:
             from nomadpy.restore.deleted_volumes import restore_deleted
 
             restore_deleted(call.client, sources, lock, options.text("restore-from"))
-        return _deploy(call, plan_project(call.client, sources, lock=lock))
+        return _deploy(call, plan_project(call.client, sources, lock=lock), mode)
 
 
 @command(
@@ -186,7 +218,7 @@ def up(call: Call) -> int:
 @with_stack_screen
 def redeploy(call: Call) -> int:
     """Deploy a stack's saved project again."""
-    _reject_detached_monitor(call)
+    mode = _watch_mode(call)
     show_preparation(call)
     is_dry_run = call.options.on("dry-run")
     with deploy_lock(call) as lock:
@@ -198,7 +230,7 @@ def redeploy(call: Call) -> int:
             clear_missing=call.options.on("clear-missing"),
             lock=None if is_dry_run else lock,
         ):
-            if status := show_dry_run(call, plan) if is_dry_run else _deploy(call, plan):
+            if status := show_dry_run(call, plan) if is_dry_run else _deploy(call, plan, mode):
                 return status
     return 0
 
@@ -207,23 +239,26 @@ def deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> in
     """Deploy a branch's preview, show its progress, and return the exit code."""
     with showing_deployment(call):
         show_preparation(call, sources.build_host)
-        return _deploy_preview(call, sources, branch, ttl_ns)
+        return _deploy_preview(call, sources, branch, ttl_ns, "none")
 
 
-def _deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int) -> int:
+def _deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int, mode: WatchMode) -> int:
     single_namespace(call)
     name = previews.preview_stack(sources, branch)
     previews.require_compose(sources.paths)
     with previews.expiring(call.client, name, branch, ttl_ns), deploy_lock(call) as lock:
-        return _deploy(call, plan_project(call.client, sources, name, lock))
+        return _deploy(call, plan_project(call.client, sources, name, lock), mode)
 
 
-def _reject_detached_monitor(call: Call) -> None:
-    if call.options.on("monitor") and call.options.on("detach"):
+def _watch_mode(call: Call) -> WatchMode:
+    options = call.options
+    if options.on("monitor") and options.on("detach"):
         raise UsageError("-monitor cannot be combined with -detach")
+    monitor = options.on("monitor") if "monitor" in options.given else None
+    return watch_mode(monitor, is_interactive=is_terminal(sys.stdout))
 
 
-def _deploy(call: Call, plan: StackPlan) -> int:
+def _deploy(call: Call, plan: StackPlan, mode: WatchMode) -> int:
     scope = plan.scope._replace(ignore_requests=call.options.on("ignore-requests"))
     plan = dataclasses.replace(plan, scope=scope)
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
@@ -236,7 +271,9 @@ def _deploy(call: Call, plan: StackPlan) -> int:
         )
     # A job also looks unchanged if the servers ignored the edit, and only their warning says so.
     applied.report_warnings(call.client.warn)
-    status = 0 if call.options.on("detach") else follow_stack(call, applied.registered)
+    status = (
+        0 if call.options.on("detach") else follow_stack(call, applied.registered, watch_mode=mode)
+    )
     hint = format_command(
         call.client.settings, "stack services", [stack.name], namespace=plan.state.namespace
     )

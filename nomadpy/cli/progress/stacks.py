@@ -7,6 +7,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
@@ -32,11 +33,15 @@ from nomadpy.stacks.jobs import stack_name
 from nomadpy.stacks.operations.status import read_history, running_releases, without_job_versions
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.releases.monitoring import WatchMode
 from nomadpy.stacks.reporting.databases import database_summary
 from nomadpy.stacks.reporting.protection import protection_summary
 from nomadpy.stacks.reporting.vocabulary import in_compose_terms
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import Rollout
+
+if TYPE_CHECKING:
+    from nomadpy.stacks.reporting.url_checks import UrlCheck
 
 
 class _ReleaseFollower(Follower):
@@ -50,10 +55,10 @@ class _ReleaseFollower(Follower):
 
 
 class _PrintedRollout(Rollout):
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: Call, watch_mode: WatchMode) -> None:
         super().__init__(call.client)
         self._call = call
-        self.waits_for_watch = call.options.on("monitor")
+        self.watch_mode = watch_mode
 
     def monitor(self, evaluation: Evaluation, _response: JobRegisterResponse) -> int | None:
         follower = self._follower()
@@ -148,12 +153,14 @@ def show_dry_run(call: Call, plan: StackPlan) -> int:
 
 
 def show_success(call: Call, plan: StackPlan) -> None:
-    """Print a deployed stack's URLs and what its data survives."""
+    """Print a deployed stack's URLs and what its data survives. Raises CliError if a URL keeps returning server errors."""
+    urls = addresses_of(call.client, plan.checked.stack)
+    checks = _working_urls(call, plan, urls) if urls and not call.options.on("detach") else []
     name, is_on_screen = plan.checked.stack.name, _screen(call) is not None
     is_brief = not (call.options.on("verbose") or plan.changes_jobs)
     result = f'Stack "{name}" is {"submitted" if call.options.on("detach") else "up"}.'
     say(result if is_on_screen else f"\n{result}")
-    show_urls(call, plan)
+    _show_urls(call, urls, checks)
     if not is_brief and (call.options.on("detach") or not is_on_screen):
         hint = format_command(
             call.client.settings, "stack services", [name], namespace=plan.state.namespace
@@ -162,16 +169,29 @@ def show_success(call: Call, plan: StackPlan) -> None:
     show_protection(call, plan, is_brief=is_brief)
 
 
-def show_urls(call: Call, plan: StackPlan) -> None:
-    """Print a stack's URLs. Unless the rollout was not followed, check them first."""
-    if not (urls := addresses_of(call.client, plan.checked.stack)):
-        return
-    from nomadpy.stacks.reporting.url_checks import check_urls
+def _working_urls(call: Call, plan: StackPlan, urls: list[tuple[str, str]]) -> list[UrlCheck]:
+    from nomadpy.stacks.reporting.url_checks import check_until_started, check_urls, server_errors
 
     show_step(call, "Checking the URLs")
-    checks = (
-        [] if call.options.on("detach") else check_urls(call.client, plan.state.namespace, urls)
-    )
+    name, namespace = plan.state.name, plan.state.namespace
+    if plan.scope.ignore_requests:
+        return check_urls(call.client, namespace, urls)
+    checks = check_until_started(call.client, namespace, urls)
+    if errors := server_errors(checks):
+        logs = format_command(call.client.settings, "stack logs", [name], namespace=namespace)
+        lines = [
+            f'Stack "{name}" is running, but returns server errors:',
+            *(f"  {error}" for error in errors),
+            f"To read its logs, run: {logs}",
+            "If these errors are intended, deploy with -ignore-requests.",
+        ]
+        raise CliError(each_line(lines))
+    return checks
+
+
+def _show_urls(call: Call, urls: list[tuple[str, str]], checks: list[UrlCheck]) -> None:
+    if not urls:
+        return
     if checks and (screen := _screen(call)):
         screen.show_urls(checks)
         return
@@ -217,13 +237,17 @@ def showing_health(
 
 
 def follow_stack(
-    call: Call, registered: list[tuple[JobText, Row]], *, result_command: str = "stack history"
+    call: Call,
+    registered: list[tuple[JobText, Row]],
+    *,
+    result_command: str = "stack history",
+    watch_mode: WatchMode = "none",
 ) -> int:
     """Return the exit code of `job run` for the first job that does not come up. result_command: suggested after an interrupt."""
     show_step(call, "Rolling out the release")
     try:
         with showing_health(call, registered):
-            return _PrintedRollout(call).follow(registered)
+            return _PrintedRollout(call, watch_mode).follow(registered)
     except (KeyboardInterrupt, CliError) as cause:
         # A job's monitor has its own message for an interrupt, which knows nothing of the stack.
         if isinstance(cause, CliError) and cause.status != INTERRUPTED:

@@ -1,6 +1,6 @@
 """Decide what backs each bind mount: a volume, files of the release, or a path on the node.
 
-A directory's contents matter only the first time. After that it keeps its backing until the user asks for another.
+A directory keeps its kind of backing until the user asks for another. local_edits.py decides when its volume is replaced.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import os.path
 import posixpath
 import re
 import shlex
+from functools import partial
 from typing import NamedTuple
 
+from nomadpy.importers.compose.local_edits import judge
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose_host import mount_place
 from nomadpy.importers.docker import NEEDS_VOLUMES
@@ -19,8 +21,19 @@ from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import File, Mount, Secret, identifier, slug
 from nomadpy.importers.report import NOT_TAKEN
 from nomadpy.importers.source import Field
-from nomadpy.importers.stack_storage import FROM_HOST, Backing, Seed, Tree, base_name, is_copy
+from nomadpy.importers.stack_storage import (
+    FROM_HOST,
+    KEPT,
+    Backing,
+    Conflict,
+    Seed,
+    Tree,
+    base_name,
+    is_copy,
+)
 from nomadpy.jobspec.host_paths import why_not_data
+from nomadpy.models.allocations.written_file import MAX_SAVED_BYTES
+from nomadpy.runtime.tree_digest import EMPTY_CONTENTS
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES"]
 
@@ -121,6 +134,9 @@ class Bind:
         if not hosted or (self._deployed_host_path() and not self._reseeds):
             is_known = storage.deployed.paths.keys() & {self._key, f"file:{self._key}"}
             storage.empty_volumes.update(() if self._running or is_known else places)
+            if size is not None:
+                digest = hashlib.sha256(self._inputs.load(self._path)).hexdigest()
+                storage.equivalents |= dict.fromkeys(places, digest)
             return []
         is_file = hosted[0].kind == "file"
         base = self._file_volume_name() if is_file else self._volume
@@ -138,6 +154,8 @@ class Bind:
         subpath = os.path.basename(self._path) if is_file else ""
         seed = Seed(FROM_HOST, hosted=hosted, file_name=subpath)
         name = storage.copied_volume(base, seed, replace=reseeds)
+        if self._in_project and name not in storage.deployed.volumes:
+            self._record_baseline(name)
         storage.paths[f"file:{self._key}" if is_file else self._key] = Backing("volume", base)
         self._entry.differs(f'its data is kept in the volume "{name}"')
         original = "" if is_file else self._key
@@ -205,17 +223,24 @@ class Bind:
             storage.replaced |= {self._absolute, base, self._deployed_host_path()}
         elif reseeds:
             raise self._entry.error("cannot be reseeded: it must be a readable file")
-        name = storage.volume(base, seed, replace=bool(seed and current))
+        if seed or size is None or not self._keeps_writes():
+            name = storage.volume(base, seed, replace=bool(seed and current))
+        else:
+            name = self._tracked_volume(base, Seed(self._scan().digest, self._path))
+        if seed:
+            self._record_baseline(name)
+        comparer = None if storage.baselines.get(name) == KEPT else storage.comparer
+        if seed and seed.written and comparer and comparer.is_edited(self._path, seed.written):
+            reason = "has changed locally, and the service has written to it"
+            storage.conflicts[name] = Conflict(self._typed_path(), reason, has_volume=False)
         storage.paths[f"file:{self._key}"] = Backing("volume", base)
-        note = f'it is kept in the volume "{name}"'
+        note = f'it is kept in the volume "{name if reseeds else base}"'
         if seed and seed.written:
             note = f"the service has written to the file, so {note}"
-        elif not seed and self._was_edited(name):
-            note = f"the file has changed locally, but {note}"
         if reseeds:
             note += ", with the local file's owner and mode. Check that they let the service write to it"
-        else:
-            note += f". To deploy the local file, add :ro or run {self._reseed_hint()}"
+        elif storage.baselines.get(name) == KEPT:
+            note += f", whatever the local file holds. To deploy that, run {self._reseed_hint()}"
         self._entry.differs(note)
         subpath = os.path.basename(self._path)
         return [self._mount._replace(kind="volume", source=name, subpath=subpath)]
@@ -238,7 +263,8 @@ class Bind:
                 return seed._replace(written=file)
         is_placeholder = not size and not _CONFIG_NAME.fullmatch(name)
         is_sqlite = self._inputs.load(self._path).startswith(b"SQLite format 3\0")
-        is_data = is_placeholder or is_sqlite or _DATA_NAME.fullmatch(name)
+        is_unsavable = size > MAX_SAVED_BYTES  # Outside a volume, no write to it could be kept.
+        is_data = is_placeholder or is_sqlite or is_unsavable or _DATA_NAME.fullmatch(name)
         return seed if seed.origin and (reseeds or (is_new and is_data)) else None
 
     def _project_directory(self) -> list[Mount] | list[File]:
@@ -300,24 +326,61 @@ class Bind:
         if self._reseeds and tree.problem:
             raise self._entry.error(f"cannot be reseeded: {tree.problem}")
         seed = Seed(tree.digest, self._path) if tree.digest else None
-        name = storage.volume(self._volume, seed, replace=self._reseeds)
+        if self._in_project and not self._reseeds:
+            name = self._tracked_volume(self._volume, seed)
+        else:
+            name = storage.volume(self._volume, seed, replace=self._reseeds)
+        is_new = name not in storage.deployed.volumes and name not in storage.edited
+        if is_new and self._in_project:
+            self._record_baseline(name)
         storage.paths[self._key] = Backing("volume", self._volume)
-        note = f'its data is kept in the volume "{name}"'
-        if name in storage.seeds:
-            note += ", which starts as a copy of the directory. Later local changes are not deployed unless the mount is :ro"
-        elif name not in storage.deployed.volumes and self._in_project:
+        # The note is the same for each edit, so that it is reported only once.
+        note = f'its data is kept in the volume "{name if is_new else self._volume}"'
+        if storage.baselines.get(name) == KEPT:
+            note += f", whatever the local files hold. To deploy those, run {self._reseed_hint()}"
+        elif is_new and name in storage.seeds:
+            note += ", which starts as a copy of the directory. Local changes are deployed until a service writes to it"
+        elif is_new and self._in_project:
             note = f"the directory is missing or empty, so {note}"
-        elif name not in storage.deployed.volumes:
+        elif is_new:
             note += f", which starts empty; to fill it from this machine, run {self._reseed_hint()}"
-        elif self._in_project and self._was_edited(name):
-            note = (
-                f'the directory has changed locally, but the service keeps using the volume "{name}". '
-                f"To start over from the local files, run {self._reseed_hint()}"
-            )
-            if self._is_written:
-                note += ". If no service writes to it, add :ro to deploy it with every release"
         self._entry.differs(note)
         return [self._mount._replace(kind="volume", source=name, original=self._key)]
+
+    def _tracked_volume(self, base: str, seed: Seed | None) -> str:
+        """Return the generation to mount. That is a new one if only the local files have changed."""
+        storage, deployed = self._storage, self._storage.deployed
+        current, comparer = deployed.generation(base), storage.comparer
+        if not current or comparer is None or base in storage.chosen:
+            return storage.volume(base, seed)
+        verdict = judge(
+            self._scan(),
+            comparer.local_contents(self._path),
+            deployed.origins.get(current, ""),
+            KEPT if self._is_kept(base) else deployed.baselines.get(current, ""),
+            partial(comparer.read_volume, current),
+        )
+        if verdict.baseline:
+            storage.baselines[current] = verdict.baseline
+        if verdict.conflict:
+            storage.conflicts[current] = Conflict(self._typed_path(), verdict.conflict)
+        name = storage.volume(base, seed, renew=verdict.replaces)
+        if verdict.replaces:
+            storage.edited[name] = self._typed_path()
+            self._record_baseline(name)
+        return name
+
+    def _record_baseline(self, name: str) -> None:
+        """Record the local contents that a new generation corresponds to."""
+        if self._is_kept(base_name(name)):
+            self._storage.baselines[name] = KEPT
+        elif comparer := self._storage.comparer:
+            self._storage.baselines[name] = comparer.local_contents(self._path) or EMPTY_CONTENTS
+
+    def _is_kept(self, base: str) -> bool:
+        named = self._storage.keep & {self._absolute, base}
+        self._storage.kept_paths |= named
+        return bool(named)
 
     def _as_copy(self, files: list[File]) -> list[File]:
         if files and not self._mount.read_only:
@@ -349,6 +412,7 @@ class Bind:
                 "the socket shows only one node's containers, without addresses or Compose labels"
             )
         self._storage.paths[self._key] = Backing("host", path)
+        self._storage.equivalents |= {mount_place(use.task, use.target): path for use in self._uses}
         return [self._mount._replace(source=path)]
 
     def _deployed_host_path(self) -> str:
@@ -429,14 +493,11 @@ class Bind:
     def _has_changed(self, volume: str) -> bool:
         return self._scan().digest not in ("", self._storage.deployed.origins.get(volume))
 
-    def _was_edited(self, volume: str) -> bool:
-        """Local files that a volume never came from are not an edit."""
-        origin = self._storage.deployed.origins.get(volume, "")
-        return not is_copy(origin) and self._has_changed(volume)
+    def _typed_path(self) -> str:
+        return self._path if self._path.startswith((".", "/")) else f"./{self._path}"
 
     def _reseed_hint(self) -> str:
-        path = self._path if self._path.startswith((".", "/")) else f"./{self._path}"
-        return f"`nomadpy up -reseed {shlex.quote(path)}`"
+        return f"`nomadpy up -reseed {shlex.quote(self._typed_path())}`"
 
 
 def is_absent(inputs: Inputs, path: str) -> bool:

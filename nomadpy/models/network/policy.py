@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.models.base import Wire
-from nomadpy.models.jobs.preview import is_chaos_preview_job
+from nomadpy.models.jobs.preview import is_preview_job
 
 EVERYONE = "*"
 VIRTUAL_ZONE = "virtual"
@@ -57,7 +57,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_sandboxed(self) -> bool:
         """Whether it may connect only to itself and the jobs in its own `allow_from`, and not to the node's proxy."""
-        return self.egress is not None and is_chaos_preview_job(self.job)
+        return self.egress is not None and is_preview_job(self.job)
 
 
 class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -13,7 +13,7 @@ from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.importers.compose.project import project_name
-from nomadpy.importers.inputs import Inputs
+from nomadpy.importers.inputs import Inputs, Sandbox
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import convert
@@ -32,16 +32,18 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.building import gpus, local_docker
 from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.edited_mounts import MountComparer, check_edits
 from nomadpy.stacks.building.identity import check_identity
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
 from nomadpy.stacks.building.moving_in import MovingIn, place_volumes
 from nomadpy.stacks.building.pins import ImageRequest, Pinner, deployed_pins
-from nomadpy.stacks.building.private_images import PrivateImages
+from nomadpy.stacks.building.private_images import PrivateImages, running_uploads
 from nomadpy.stacks.building.private_values import ValueHider
 from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import (
     may_mount,
+    may_run_docker,
     node_architecture,
     supports_release_files,
     warn_of_missing_dnsrr,
@@ -52,7 +54,7 @@ from nomadpy.stacks.jobs import job_tasks, task_names
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.release_files import with_release_variables
 from nomadpy.stacks.selection import only
-from nomadpy.stacks.stored_inputs import read_variables
+from nomadpy.stacks.stored_inputs import read_projects, read_variables
 
 Provide = Callable[[ImageSource], str] | None
 
@@ -70,6 +72,8 @@ class ComposeConversion:
         self._project = ""
         self._image_volumes: dict[str, Sequence[str] | None] = {}
         self._pins: dict[str, ImagePin] = {}
+        self._uploaded: set[str] = set()
+        self._uninspected: dict[str, str] = {}
         self._replaced_tasks: set[str] = set()
         self._creates_volumes = True
         self.identity: ProjectIdentity | None = None
@@ -99,6 +103,7 @@ class ComposeConversion:
         )
         self._running.check(self._sources, storage, tasks & storage.checkouts.keys())
         self._moving_in.check(storage)
+        check_edits(draft, self.state, storage)
         self._warn_of_overrides(storage, tasks)
         warn_of_missing_dnsrr(self._client, draft)
 
@@ -128,6 +133,8 @@ class ComposeConversion:
         with self._client.read_ahead(reads):
             running, stored = self._running, read_variables(self._client, self._namespace, path)
         inputs = dataclasses.replace(self.inputs, name=self._project, fallbacks=Fallbacks(stored))
+        if is_preview(self._project):
+            inputs.sandbox = inputs.sandbox or Sandbox()
         if self._sources.keep_missing:
             inputs = running.supply(inputs, self._sources.services)
         if saved := self._sources.saved:
@@ -159,9 +166,9 @@ class ComposeConversion:
         self._pins = pinner.kept_pins(requests) if is_offline else pinner.pins(requests)
         if not self.inputs.compose_semantics:
             return self._convert(provide)[0] if self._pins else draft
-        self._images.dry_run = False
+        self._images.dry_run, self._uploaded = False, set(uploaded)
         self._written_files.cache_clear()
-        self._inspect_images(draft, inspected or {})
+        self._inspect_images(draft, inspected or {}, pinner.node_volumes)
         job_ids = {job.id for job in draft.jobs}
         stack = self._release(provide, job_ids)
         # A task that is replaced anyway gets its missing volumes now. The plan names what it loses.
@@ -172,6 +179,9 @@ class ComposeConversion:
         if self._replaced_tasks:
             stack = self._release(provide, job_ids)
         self._check_requests(stack)
+        # The images' own volumes, and what the services wrote during the build, are known only now.
+        self._moving_in.require_choice(_storage_of(stack))
+        check_edits(stack, self.state, _storage_of(stack))
         self._warn_about(stack)
         return place_volumes(stack, self.state, _storage_of(stack))
 
@@ -293,7 +303,9 @@ class ComposeConversion:
         )
         if not self.inputs.compose_semantics:
             return storage
-        if not state.can_record and (options.reseed or options.copy_volumes):
+        if not state.can_record and (
+            options.reseed or options.keep_volumes or options.copy_volumes
+        ):
             raise CliError(f'Seeding needs access to the variable "{record_path(state.name)}".')
         running = (job for job in state.specs if job.status != "dead")
         tasks = frozenset(task.name for job in running for _, task in job_tasks(job))
@@ -303,6 +315,11 @@ class ComposeConversion:
                 meaning for name in options.reseed for meaning in _interpretations(name)
             ),
             uploader=(options.saved or self._images) if state.can_record else None,
+            keep=frozenset(
+                meaning for name in options.keep_volumes for meaning in _interpretations(name)
+            ),
+            comparer=self._comparer if state.can_record and not options.saved else None,
+            uninspected=self._uninspected,
             mounts_images=self._supports_release_files,
             creates_volumes=self._creates_volumes,
             image_volumes=self._image_volumes.get,
@@ -314,6 +331,10 @@ class ComposeConversion:
             whole_gpu_tasks=gpus.whole_gpu_tasks(state),
             can_share_several_gpus=lambda: self._can_share_several_gpus,
         )
+
+    @cached_property
+    def _comparer(self) -> MountComparer:
+        return MountComparer(self._client, self.state, self._images)
 
     @cached_property
     def _supports_release_files(self) -> bool:
@@ -331,10 +352,14 @@ class ComposeConversion:
     def _platform(self) -> str:
         return f"linux/{node_architecture(self._client)}"
 
-    def _inspect_images(self, draft: Stack, inspected: Mapping[str, LocalImage]) -> None:
+    def _inspect_images(
+        self, draft: Stack, inspected: Mapping[str, LocalImage], on_nodes: Mapping[str, list[str]]
+    ) -> None:
         by_image: dict[str, list[str] | None] = {
             tag: image.volumes for tag, image in inspected.items() if image.architecture
         }
+        by_image |= on_nodes
+        errors: dict[str, str] = {}
         for _, task in (pair for job in draft.jobs for pair in job_tasks(job.job)):
             image = (task.config or {})["image"]
             if pin := self._pins.get(task.name):
@@ -346,16 +371,51 @@ class ComposeConversion:
                 try:
                     by_image[image] = self._declared_volumes(image)
                 except CliError as error:
-                    by_image[image] = None
-                    self._warn(
-                        f"Cannot check whether {image} declares a VOLUME ({error}). Data at such a "
-                        "path is lost on every restart unless the service's `volumes` list the path."
-                    )
-            self._image_volumes[task.name] = volumes = by_image[image]
+                    by_image[image] = self._earlier_volumes.get(image)
+                    errors[image] = f"{image}: {error}"
+            volumes = by_image[image]
+            self._image_volumes[task.name] = volumes
+            if volumes is None:
+                self._note_uninspected(task.name, image, errors[image])
             if volumes is not None:
                 self._recorded.image_volumes[image] = volumes
                 if pin:
                     self._pins[task.name] = pin.with_volumes(volumes)
+
+    @cached_property
+    def _earlier_volumes(self) -> dict[str, list[str]]:
+        """The VOLUME paths that earlier deployments found in the images that still run."""
+        running = set(self._running_images.values())
+        running |= self._uploaded & set(running_uploads(self._client, self.state).values())
+        projects = read_projects(self._client, self.state) if self.state.can_record else []
+        return {
+            image: paths
+            for project in projects
+            for image, paths in project.image_volumes.items()
+            if image in running
+        }
+
+    @cached_property
+    def _running_images(self) -> dict[str, str]:
+        return {
+            task.name: pin.reference
+            if (pin := pin_of(task))
+            else str((task.config or {}).get("image"))
+            for job in self.state.specs
+            for _, task in job_tasks(job)
+        }
+
+    def _note_uninspected(self, task: str, image: str, problem: str) -> None:
+        state = self.state
+        if task in state.record.protected_tasks and self._running_images.get(task) == image:
+            mounts = state.deployed().mounts[task].items()
+            self._image_volumes[task] = [
+                path for path, mount in mounts if base_name(mount.source) in state.record.anonymous
+            ]
+        elif not may_run_docker(self._client):
+            self._warn(f"No node has Docker, so VOLUME paths were not checked for {problem}")
+        else:
+            self._uninspected[task] = problem
 
     def _declared_volumes(self, image: str) -> list[str]:
         if (saved := self._sources.saved) is None:
@@ -387,6 +447,15 @@ class ComposeConversion:
                 raise CliError(
                     f'No changes were made: -reseed "{name}" is neither a mounted directory nor one of '
                     f"the stack's volumes ({', '.join(sorted(storage.chosen)) or 'none'})."
+                )
+        for name in options.keep_volumes:
+            if _interpretations(name) & storage.reseed:
+                raise CliError(
+                    f'No changes were made: "{name}" is in both -keep-volume and -reseed.'
+                )
+            if not _interpretations(name) & storage.kept_paths:
+                raise CliError(
+                    f'No changes were made: -keep-volume "{name}" is not a mounted directory or file that has a volume.'
                 )
         copies_local = options.copy_volumes and storage.source_host is None
         if copies_local and not any(seed.docker_volumes for seed in storage.seeds.values()):

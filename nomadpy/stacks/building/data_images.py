@@ -25,6 +25,7 @@ from nomadpy.models.allocations.written_file import (
 )
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
 from nomadpy.runtime.printable import one_line, size
+from nomadpy.runtime.tree_digest import EMPTY_CONTENTS, TreeDigest
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace
 
@@ -35,8 +36,6 @@ _SECRET_NAME = re.compile(
     r"\.env|\.htpasswd|id_(rsa|ecdsa|ed25519)|.*\.(key|p12|pfx|jks)|.*(?<!pub)(?<!public)key\d*\.pem",
     re.IGNORECASE,
 )
-_MAX_HASHED_BYTES = 64 << 20
-"""A larger file is compared by its size and modification time."""
 _ROOT = DATA_DIRECTORY.lstrip("/")
 
 
@@ -48,12 +47,18 @@ class DataImages:
         self._client, self._namespace = client, namespace
         self.trees: dict[str, Tree] = {}
         self.uploads: dict[str, str] = {}
+        self._contents: dict[str, str] = {}
 
     def scan(self, path: str) -> Tree:
         """See `Uploader`."""
         if path not in self.trees:
-            self.trees[path] = scan(path)
+            self.trees[path], self._contents[path] = _scan(path)
         return self.trees[path]
+
+    def contents(self, path: str) -> str:
+        """See `Comparer.local_contents`."""
+        self.scan(path)
+        return self._contents[path]
 
     def upload(self, path: str) -> str:
         """See `Uploader`. Raises CliError.
@@ -99,24 +104,31 @@ class DataImages:
 
 def scan(path: str) -> Tree:
     """Describe a directory or file by its names, owners, modes and contents."""
-    entries, total_bytes, digest = [], 0, hashlib.sha256()
+    return _scan(path)[0]
+
+
+def _scan(path: str) -> tuple[Tree, str]:
+    """Also return its contents. A directory with only placeholders has none, because a clone of ignored files looks like that."""
+    entries, total_bytes, digest = [], 0, TreeDigest()
     try:
         for name, file, status in _walk(path) if os.path.exists(path) else ():
             entries.append((name, file, status))
             total_bytes += status.st_size
             if total_bytes > MAX_IMAGE_BYTES or len(entries) > MAX_ENTRIES:
-                return Tree(problem=f"it exceeds {size(MAX_IMAGE_BYTES)} or {MAX_ENTRIES} files")
+                return Tree(
+                    problem=f"it exceeds {size(MAX_IMAGE_BYTES)} or {MAX_ENTRIES} files"
+                ), ""
             if os.path.basename(name).startswith(WHITEOUT):
-                return Tree(problem=f"Docker reserves names that start with {WHITEOUT}: {file}")
+                return Tree(problem=f"Docker reserves names that start with {WHITEOUT}: {file}"), ""
         if PLACEHOLDERS.issuperset(name for name, _, _ in entries if name):
-            return Tree()
+            is_emptied = [name for name, _, _ in entries] == [""]
+            return Tree(), EMPTY_CONTENTS if is_emptied else ""
         for name, file, status in entries:
-            entry = name, status.st_mode, status.st_uid, status.st_gid, _content(file, status)
-            digest.update(ascii(entry).encode())
+            _add_entry(digest, name, file, status)
     except OSError as error:
-        return Tree(problem=f"{error.filename}: {error.strerror}")
+        return Tree(problem=f"{error.filename}: {error.strerror}"), ""
     secrets = (name for name, _, _ in entries if _SECRET_NAME.fullmatch(os.path.basename(name)))
-    return Tree(digest.hexdigest()[:20], total_bytes, secret=next(secrets, ""))
+    return Tree(digest.exact, total_bytes, secret=next(secrets, "")), digest.contents
 
 
 def write_layer(path: str, layer: IO[bytes]) -> None:
@@ -149,13 +161,14 @@ def _walk(path: str) -> Iterator[tuple[str, str, os.stat_result]]:
             ]
 
 
-def _content(file: str, status: os.stat_result) -> object:
-    if not stat.S_ISREG(status.st_mode):
-        return os.readlink(file) if stat.S_ISLNK(status.st_mode) else None
-    with open(file, "rb") as opened:
-        if status.st_size > _MAX_HASHED_BYTES:
-            return status.st_size, status.st_mtime_ns
-        return hashlib.file_digest(opened, "sha256").hexdigest()
+def _add_entry(digest: TreeDigest, name: str, file: str, status: os.stat_result) -> None:
+    if stat.S_ISDIR(status.st_mode):
+        digest.add_directory(name, status)
+    elif stat.S_ISLNK(status.st_mode):
+        digest.add_link(name, status, os.readlink(file))
+    else:
+        with open(file, "rb") as opened:
+            digest.add_file(name, status, opened)
 
 
 def _write_image(path: Path, layer: IO[bytes], architecture: str) -> None:

@@ -16,6 +16,7 @@ from nomadpy.api_client.views import views
 from nomadpy.importers.compose_host import ComposeHost
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.stack_storage import FROM_HOST, StackStorage, base_name, host_origin
+from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.runtime.printable import each_line, in_sentence, one_line
@@ -95,6 +96,28 @@ class MovingIn:
             if names:
                 raise _ambiguous(self._host_project, [LOCAL, *names])
             self._require_complete_search(LOCAL)
+        self.require_choice(storage)
+
+    def require_choice(self, storage: StackStorage) -> None:
+        """Stop a deployment that would start without the project's data on a host, unless the user has chosen what to copy."""
+        is_chosen = self._sources.copy_volumes or self._sources.start_empty
+        if is_chosen or not storage.empty_volumes or is_preview(self._project):
+            return
+        found = {host.name: labels for host in self._hosts if (labels := left_data(host, storage))}
+        if not found:
+            return
+        hosts = [host for host in self._hosts if host.name in found]
+        is_only = len(self._hosts) == 1 and not self.local_volumes
+        lines = [
+            f'No changes were made, because the stack would start without the data of the Compose project "{self._host_project}":',
+            *(f"  On {name}: {', '.join(labels)}" for name, labels in found.items()),
+        ]
+        for host in hosts:
+            flags = shlex.join(["-copy-volumes"] if is_only else ["-copy-from", host.name])
+            lines.append(
+                f"To copy it in, run `{compose_command(host, 'stop')}` on {host.name}, and add {flags} to `nomadpy up`."
+            )
+        raise CliError(each_line([*lines, "To start without it, add -start-empty."]))
 
     def _require_complete_search(self, place: str) -> None:
         """A host that was not searched may have the real data, and `place` only an old or a test copy."""
@@ -192,6 +215,18 @@ def _ambiguous(project: str, places: Sequence[str]) -> CliError:
         one_line(
             f'No changes were made: the Compose project "{project}" has data on {names}. To choose, add {flags}.'
         )
+    )
+
+
+def left_data(host: ComposeHost, storage: StackStorage) -> list[str]:
+    """Return the labels of a host's data that the stack's new mounts would lack. Pure."""
+    return sorted(
+        {
+            data.label
+            for key in storage.empty_volumes
+            for data in host.data_for([key])
+            if storage.equivalents.get(key) not in (data.source, data.digest)
+        }
     )
 
 

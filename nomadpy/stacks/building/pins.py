@@ -67,6 +67,8 @@ class Pinner:
         self._now_s = SystemClock.now_ns() // SECOND
         self._deployed = {task.name: task for job in state.specs for _, task in job_tasks(job)}
         self._unpinned: dict[str, dict[str, None]] = {}
+        self.node_volumes: dict[str, list[str]] = {}
+        """By tag, the VOLUME paths of the images that only a node has."""
 
     def kept_pins(self, requests: list[ImageRequest]) -> dict[str, ImagePin]:
         """Return the pins of the tasks whose tags are unchanged, without a registry request."""
@@ -211,6 +213,9 @@ class Pinner:
                 results += [TagResult(problem=problem) for _ in batch]
             else:
                 results += views(TagResult, rows)
+        for query, result in zip(queries, results, strict=False):
+            if result.volumes is not None:
+                self.node_volumes[query.tag] = list(result.volumes)
         return results
 
     def _warn(self, message: str) -> None:

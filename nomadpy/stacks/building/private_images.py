@@ -13,13 +13,25 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import views
 from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.images import nodes_can_pull
-from nomadpy.models.image_pins import ImagePin, TagQuery, TagResult
+from nomadpy.models.image_pins import ImagePin, TagQuery, TagResult, pin_of
 from nomadpy.models.images import PREFIX, ImageStub
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState
+from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.stored_inputs import read_projects
+
+
+def running_uploads(client: Client, state: StackState) -> dict[str, str]:
+    """Return the tag of each unpinned upload that a stack runs, or "" if no saved project names it. Raises CliError."""
+    tasks = (task for job in state.specs for _, task in job_tasks(job) if pin_of(task) is None)
+    images = (str((task.config or {}).get("image")) for task in tasks)
+    uploads = {image: "" for image in images if image.startswith(PREFIX)}
+    for project in read_projects(client, state) if uploads and state.can_record else ():
+        for tags in project.images.values():
+            uploads |= {upload: tag for tag, upload in tags.items() if upload in uploads}
+    return uploads
 
 
 class PrivateImages:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import os
 import shlex
 from collections.abc import Callable
@@ -39,7 +40,7 @@ from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.identity import check_identity, origin_of
 from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.pins import deployed_pins
-from nomadpy.stacks.building.private_images import PrivateImages
+from nomadpy.stacks.building.private_images import PrivateImages, running_uploads
 from nomadpy.stacks.building.recreation import mark_recreated
 from nomadpy.stacks.building.sources import Sources, report_findings, require_accepted
 from nomadpy.stacks.cluster import check_nodes, describe
@@ -283,6 +284,7 @@ class _ImageSources:
             before_upload=before_upload,
             pull=sources.pull,
             pins=deployed_pins(state) if draft.storage else None,
+            uploads=functools.cache(lambda: running_uploads(client, state)),
         )
         self.private = PrivateImages(client, state, images)
         tags = images.architectures

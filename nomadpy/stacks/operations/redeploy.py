@@ -62,6 +62,7 @@ def plan_redeploy(
             with_dependencies=False,
             keep_missing=True,
             map_host_dirs=project.map_host_dirs,
+            sandbox=project.sandbox,
             pull=pull,
             clear_missing=clear_missing,
         )

@@ -15,6 +15,8 @@ from nomadpy.api_client.routes.variables import read_variable
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
+from nomadpy.jobspec.children import is_parent
+from nomadpy.jobspec.migrations import migrations_of
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.image_pins import PIN_KEY, pin_of, pins_of, registry_tag
 from nomadpy.models.jobs.health import FAILED, FAILING, FAILING_REQUESTS
@@ -31,7 +33,7 @@ from nomadpy.stacks.operations.status import require_history, without_job_versio
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.release_files import edited_variables, imported_paths
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
-from nomadpy.stacks.selection import dependencies, job_of_service, waits_of
+from nomadpy.stacks.selection import dependencies, job_of_service
 
 
 def plan_rollback(
@@ -41,9 +43,13 @@ def plan_rollback(
     *,
     skip: Sequence[str] = (),
     prune: bool = False,
+    run_migrations: bool = False,
     lock: DeployLock | None = None,
 ) -> StackPlan | None:
-    """Return the plan, or None if the stack is already there and works. number: defaults to the previous good release."""
+    """Return the plan, or None if the stack is already there and works. number: defaults to the previous good release.
+
+    run_migrations: run that release's migrations. One that makes the schema match its code would drop the newer columns.
+    """
     state, known = require_history(client, name)
     if lock:
         lock.acquire(state.namespace, state.name)
@@ -58,7 +64,7 @@ def plan_rollback(
             f'Stack "{state.name}" has no {description}. To list its releases, run: {_history_hint(client, state)}'
         )
     skipped = {job if job in target.jobs else job_of_service(state.specs, job) for job in skip}
-    jobs = _jobs_to_restore(client, state, known, target, skipped)
+    jobs = _jobs_to_restore(client, state, known, target, skipped, run_migrations=run_migrations)
     added = sorted(state.jobs.keys() - target.jobs.keys() - skipped)
     if added and not prune:
         client.warn(
@@ -77,7 +83,18 @@ def plan_rollback(
     if known.unfinished.rollback_to and target is known.rollback_target():
         client.report("Resuming an interrupted rollback.")
     client.report(f'Rolling back stack "{state.name}" to release {target.number}.')
-    scope = Scope(prune, state.jobs.keys() - set(added), rollback_to=target.number, lock=lock)
+    held = [job.id for job in jobs if job.id in _migrations(state, known, target)]
+    if held and not run_migrations:
+        client.report(
+            f"Skipping {', '.join(held)}, so the schema stays as it is. To run the old version, add -run-migrations."
+        )
+    scope = Scope(
+        prune,
+        state.jobs.keys() - set(added),
+        rollback_to=target.number,
+        lock=lock,
+        runs_migrations=run_migrations,
+    )
     return plan_stack(client, state, Stack(state.name, jobs, [], []), scope)
 
 
@@ -94,15 +111,30 @@ def _failing_services(client: Client, state: StackState) -> list[str]:
 
 
 def _jobs_to_restore(
-    client: Client, state: StackState, known: History, target: Release, skipped: set[str]
+    client: Client,
+    state: StackState,
+    known: History,
+    target: Release,
+    skipped: set[str],
+    *,
+    run_migrations: bool,
 ) -> list[JobText]:
     """Return the jobs that differ from the target, in dependency order. Raises CliError if any cannot be restored."""
-    jobs, problems = {}, []
+    jobs, problems, migrations = {}, [], _migrations(state, known, target)
+    # An earlier rollback or revert has skipped these by scaling them to zero.
+    requested = {
+        job.id
+        for job in state.specs
+        if run_migrations and job.id in migrations
+        if not any(group.count for group in job.task_groups or ())
+    }
     for job_id in sorted(target.jobs.keys() - skipped):
         if not (versions := known.versions_in(target, job_id)):
             problems.append(f"{job_id}: that version has been purged")
         # Registering a job again changes nothing, but lets a rerun follow its deployment.
-        elif job_id in known.unfinished.jobs or not _runs(client, state, known, target, job_id):
+        elif job_id in (*known.unfinished.jobs, *requested) or not _runs(
+            client, state, known, target, job_id
+        ):
             jobs[job_id] = versions[0]
             problems += [
                 f"{job_id}: {obstacle}" for obstacle in _obstacles(client, state, versions[0])
@@ -120,11 +152,25 @@ def _jobs_to_restore(
             tail = "Check out that release's files, and deploy them again."
         raise CliError(each_line([head, *(f"  {problem}" for problem in problems), tail]))
     order = TopologicalSorter({job_id: dependencies(job) for job_id, job in jobs.items()})
-    return [
+    restored = [
         _restored(client, state, _pinned(client, known, jobs[job_id]))
         for job_id in order.static_order()
         if job_id in jobs
     ]
+    for job in (job for job in restored if job.id in migrations):
+        for group in job.job["TaskGroups"]:
+            if not run_migrations:
+                group["Count"] = 0
+            elif f"{job.id}/{group['Name']}" not in state.record.scaled:
+                group["Count"] = group["Count"] or 1
+    return restored
+
+
+def _migrations(state: StackState, known: History, target: Release) -> set[str]:
+    """Return the jobs that others need to complete, now or in the target release."""
+    earlier = [job for job_id in target.jobs for job in known.specs_in(target, job_id).values()]
+    awaited = {job_id for job in (*state.specs, *earlier) for job_id in migrations_of(job)}
+    return {job.id for job in state.specs if job.id in awaited and not is_parent(job)}
 
 
 def _runs(client: Client, state: StackState, known: History, release: Release, job_id: str) -> bool:
@@ -176,13 +222,8 @@ def _restored(client: Client, state: StackState, version: Row) -> JobText:
     """Edit the stored document, so that fields that this version does not know are kept."""
     job, current = copy.deepcopy(version), state.jobs[version["ID"]]
     counts = {group["Name"]: group["Count"] for group in current["TaskGroups"]}
-    waits = (wait for spec in state.specs for wait in waits_of(spec))
-    is_migration = any((wait.job, wait.condition) == (job["ID"], "complete") for wait in waits)
     for group in job["TaskGroups"]:
         group["Count"] = counts.get(group["Name"], group["Count"])
-        # An earlier rollback may have skipped it by scaling it to zero.
-        if is_migration and f"{job['ID']}/{group['Name']}" not in state.record.scaled:
-            group["Count"] = group["Count"] or 1
     job |= {"Stop": False, "Stable": False, "VersionTag": None}
     path = f"/v1/job/{escaped(job['ID'])}/submission"
     submission = find(client, path, state.namespace, version=str(job["Version"]))

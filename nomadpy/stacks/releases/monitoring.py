@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from functools import partial
+from typing import Literal
 
 import msgspec
 
 from nomadpy.api_client.client import Client, Read, escaped
+from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.monitoring.placement import waits
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import read_health
@@ -22,12 +25,28 @@ from nomadpy.models.stacks.verdict import describe_health
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.printable import each_line, one_line
 
+MONITOR_VARIABLE = "NOMADPY_MONITOR"
+WatchMode = Literal["none", "until quiet", "whole"]
+"""How much to follow of the time in which the cluster can still revert a deployed release. See following.py."""
+
+
+def watch_mode(monitor: bool | None, *, is_interactive: bool) -> WatchMode:
+    """Return the mode for -monitor, or else NOMADPY_MONITOR. Without either, a script waits, because nobody reads its output."""
+    if monitor is None and (text := os.environ.get(MONITOR_VARIABLE, "").lower()):
+        if text not in ("true", "false", "1", "0"):
+            raise UsageError(
+                f'{MONITOR_VARIABLE} must be true or false, not "{one_line(text[:40])}"'
+            )
+        monitor = text in ("true", "1")
+    if monitor is None:
+        return "none" if is_interactive else "until quiet"
+    return "whole" if monitor else "none"
+
 
 class RolloutMonitor(ABC):
     """What a front end supplies to show a rollout. Methods raise CliError."""
 
-    waits_for_watch = False
-    """Whether to keep following a deployed release for as long as its requests can fail it."""
+    watch_mode: WatchMode = "none"
 
     def __init__(self, client: Client) -> None:
         self.client = client

@@ -75,6 +75,7 @@ def _request(plan: StackPlan) -> Row:
         "Jobs": list(map(registration, plan.checked.stack.jobs)),
         "UpdateGroups": plan.update_groups,
         "RollbackTo": plan.scope.rollback_to,
+        "RunMigrations": plan.scope.runs_migrations,
         "IgnoreRequests": plan.scope.ignore_requests,
         "Origin": msgspec.to_builtins(origin),
     }

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import re
 import socket
 import ssl
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import NamedTuple, TypeVar
-from urllib.parse import SplitResult, quote
+from urllib.parse import SplitResult, quote, urlsplit
 
 from nomadpy.models.network.certificates import PLACEHOLDER_NAME
 from nomadpy.pki.pem import system_context
@@ -21,6 +22,7 @@ _CONNECT_TIMEOUT_S = 2.0
 _RESPONSE_TIMEOUT_S = 5.0
 _GREETING_WAIT_S = 0.3
 _PORT_RESPONSE_S = 2.0
+_SERVER_ERROR = re.compile(rb"HTTP/1\.[01] 5(?!01)")
 
 T = TypeVar("T")
 
@@ -33,6 +35,7 @@ class Probe(NamedTuple):
     connected: bool = True
     is_silent: bool = False
     """Whether a port sent nothing. The proxy accepts connections even if the task does not."""
+    is_server_error: bool = False
 
 
 _NOT_ISSUED = Probe("The node has no certificate for this name yet.")
@@ -73,7 +76,11 @@ def probe_port(address: str, port: int, *, is_http: bool = False) -> Probe:
         connection.settimeout(_PORT_RESPONSE_S if is_http else _GREETING_WAIT_S)
         if is_http:
             connection.sendall(b"HEAD / HTTP/1.0\r\nUser-Agent: nomadpy-up\r\n\r\n")
-        if connection.recv(4096):
+        if response := connection.recv(4096):
+            if is_http and _SERVER_ERROR.match(response):
+                # Some applications fail only for HEAD, or without a Host header.
+                host = f"[{address}]" if ":" in address else address
+                return probe_url(urlsplit(f"http://{host}:{port}/"), address)
             return Probe()
     return Probe(is_silent=True)
 
@@ -112,7 +119,9 @@ def probe_url(url: SplitResult, address: str, context: ssl.SSLContext | None = N
     finally:
         sock.close()
     # 501 is from an application that implements only other methods.
-    return Probe(f"The response has status {status}." if status >= 500 and status != 501 else "")
+    if status >= 500 and status != 501:
+        return Probe(f"The response has status {status}.", is_server_error=True)
+    return Probe()
 
 
 def _not_connected(address: str, port: int, error: OSError) -> Probe:

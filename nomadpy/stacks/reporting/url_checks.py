@@ -36,6 +36,8 @@ SETTLE_S = 2.0
 """How long nodes get to load a new route or certificate."""
 ISSUANCE_S = 20.0
 """How long to wait for a certificate that is being issued, if DNS is correct."""
+STARTUP_S = 30.0
+"""How long an application that accepts connections may return server errors while it starts."""
 _TIMEOUT_S = 45.0
 _RETRY_S = 0.5
 _MAX_URLS = 50
@@ -52,6 +54,7 @@ class UrlCheck(NamedTuple):
     url: str
     reachable: bool | None = None
     notes: Sequence[str] = ()
+    is_server_error: bool = False
 
 
 class Entrances(NamedTuple):
@@ -91,6 +94,32 @@ def check_urls(client: Client, namespace: str, urls: Sequence[tuple[str, str]]) 
     return list(checks.values())
 
 
+def check_until_started(
+    client: Client, namespace: str, urls: Sequence[tuple[str, str]]
+) -> list[UrlCheck]:
+    """Like `check_urls`, but request the URLs that return a server error again for up to STARTUP_S."""
+    checks = {(check.job, check.url): check for check in check_urls(client, namespace, urls)}
+    for attempt, _ in enumerate(poll(STARTUP_S, SETTLE_S)):
+        if not (failing := [key for key, check in checks.items() if check.is_server_error]):
+            break
+        if not attempt:
+            names = ", ".join(url for _, url in failing)
+            client.report(
+                f"Waiting up to {STARTUP_S:g}s for {names} to stop returning server errors."
+            )
+        checks |= {
+            (check.job, check.url): check for check in check_urls(client, namespace, failing)
+        }
+    return list(checks.values())
+
+
+def server_errors(checks: Sequence[UrlCheck]) -> list[str]:
+    """Return a line for each URL that fails through the application's own fault, unlike one with a DNS or trust problem."""
+    return [
+        f"{check.url} does not work. {check.notes[0]}" for check in checks if check.is_server_error
+    ]
+
+
 def check_route(
     client: Client, namespace: str, job: str, url: str, entrances: Entrances
 ) -> UrlCheck:
@@ -123,7 +152,7 @@ def check_route(
         notes += _certificate_notes(client, namespace, certificate, probe)
     notes += _dns_notes(host, resolved, entrances, addresses[0])
     if probe.error or is_blocked or resolved == []:
-        return UrlCheck(job, url, False, notes)
+        return UrlCheck(job, url, False, notes, probe.is_server_error)
     return UrlCheck(job, url, True if own else None, notes)
 
 
@@ -140,7 +169,8 @@ def _check_port(client: Client, namespace: str, job: str, url: str) -> UrlCheck:
     is_http = parts.scheme == "http"
     probe = _settled(partial(probe_port, parts.hostname or "", parts.port or 0, is_http=is_http))
     if not probe.is_silent:
-        return UrlCheck(job, url, not probe.error, [probe.error] if probe.error else [])
+        notes = [probe.error] if probe.error else []
+        return UrlCheck(job, url, not probe.error, notes, probe.is_server_error)
     notes = ["It did not respond to an HTTP request."] if is_http else []
     if closed := closed_ports(client, namespace, job):
         notes.append(f"The container did not open {', '.join(closed)}. Does it listen on 0.0.0.0?")

@@ -24,8 +24,6 @@ from nomadpy.models.image_pins import ImagePin, TagResult
 from nomadpy.models.images import DIGEST
 from nomadpy.models.registries import is_rejection, is_valid_image, parse_image
 
-_LOCAL = TagResult(problem="the node's image did not come from a registry", is_local=True)
-
 
 class DockerReleases:
     """See `ReleaseEngine`."""
@@ -42,7 +40,7 @@ class DockerReleases:
             return await self._running(request, name)
         cached = None if query.refresh else await self._engine.image(name)
         if cached is not None and not _registry_digest(name, cached):
-            return _LOCAL
+            return _local(cached)
         header = await self._auth_header(name, preparing)
         architecture = "" if request.digest_only else (await self._engine.version())["Arch"]
         lookup = Lookup(query.tag, parse_image(name), header, architecture, query.known)
@@ -104,11 +102,17 @@ class DockerReleases:
                 image = name
             if details := await self._engine.image(image):
                 if not (digest := _registry_digest(name, details)):
-                    return _LOCAL
+                    return _local(details)
                 pin = ImagePin(tag=request.query.tag, digest=digest, adopted=True)
                 created, config = details.get("Created") or "", details.get("Config") or {}
                 pins.append(with_details(pin, created, config))
         return TagResult(pins=pins)
+
+
+def _local(image: dict[str, Any]) -> TagResult:
+    described = with_details(ImagePin(tag="", digest=""), "", image.get("Config") or {})
+    problem = "the node's image did not come from a registry"
+    return TagResult(problem=problem, is_local=True, volumes=described.volumes)
 
 
 def _registry_digest(name: str, image: dict[str, Any]) -> str:
