@@ -54,7 +54,7 @@ STATS_SOCKET = "stats.sock"
 
 _READINESS_PATH = "/.well-known/nomadpy/ready"
 _HOST = "req.fhdr(host),field(1,:),lower,rtrim(.)"
-_SSL = "ssl strict-sni alpn h2,http/1.1 crt-list"
+_HTTP2_FIRST, _HTTP1_FIRST = "alpn h2,http/1.1", "alpn http/1.1,h2"
 _LOG_FORMAT = (
     "%ci [%tr] %b/%s %ST %B %Ta %tsc %HM %{+Q,+E}[var(txn.site)] "
     "%{+Q,+E}[var(txn.path),bytes(0,2000)] %HV %Tr %[var(txn.real_ip)] %[var(txn.body)] %[date(0,ms)]"
@@ -86,6 +86,8 @@ class Host(NamedTuple):
     supports_pool_names: bool = False
     blames_client_for_timeouts: bool = False
     """Whether it logs an instance that stalls in its response as a client that left."""
+    hides_cut_responses: bool = False
+    """Whether it ends an HTTP/2 stream normally when an instance closes its connection in the middle of a response."""
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
@@ -216,6 +218,7 @@ class _Writer:
         self._site = site
         self._settings = settings
         self._logs_timeout = host.blames_client_for_timeouts
+        self._prefers_http1 = host.hides_cut_responses and not settings.prefer_http2
         self._has_detour = not host.supports_pool_names
         self.pool_option = "" if self._has_detour else single_delivery.POOL_OPTION
         self.files: dict[str, str] = {}
@@ -250,18 +253,14 @@ class _Writer:
     def frontends(self) -> Iterator[str]:
         """The TLS port needs a first stage that inspects the connection only if some service has `host_names`."""
         site = self._site
-        certificates = self._file(
-            f"{self._file([bundle.pem])} {name}"
-            for bundle in site.bundles.bundles
-            for name in bundle.host_names
-            if is_valid_host(name)
-        )
+        alpn = _HTTP1_FIRST if self._prefers_http1 else _HTTP2_FIRST
+        tls = f"ssl strict-sni {alpn} crt-list {self._file(self._certificates())}"
         yield "frontend web"
         yield from _binds(site.http)
         if site.named:
-            yield f"bind unix@tls.sock mode 666 accept-proxy {_SSL} {certificates}"
+            yield f"bind unix@tls.sock mode 666 accept-proxy {tls}"
         else:
-            yield from _binds(site.https, f" {_SSL} {certificates}")
+            yield from _binds(site.https, f" {tls}")
         # This timeout also closes an HTTP/2 stream on which the client may still send. All routes share it, so the
         # long default of routes from tags does not count.
         streams = (route for route in site.routes if route.http2 and route.source == "ingress")
@@ -272,7 +271,7 @@ class _Writer:
             # Like the built-in proxy, this frontend lets a client pause for as long as it answers TCP keepalives.
             yield from ("frontend named", "timeout client 24d")
             yield "bind unix@plain.sock mode 666 accept-proxy"
-            yield f"bind unix@named.sock mode 666 accept-proxy {_SSL} {certificates}"
+            yield f"bind unix@named.sock mode 666 accept-proxy {tls}"
             yield from self._routing()
         if site.named and site.https:
             yield from self._first_stage()
@@ -284,6 +283,25 @@ class _Writer:
         if self._has_detour:
             yield from single_delivery.sections()
             yield from self._routing_again(single_delivery.CLIENT_VERSION)
+
+    def _certificates(self) -> Iterator[str]:
+        """The lines of the certificate list.
+
+        gRPC clients offer only HTTP/2, so they get it in any case. A host that has only HTTP/2 routes prefers it for all clients.
+        """
+        routes = self._site.routes if self._prefers_http1 else ()
+        http2_hosts = {host for route in routes if route.http2 for host in route.hosts}
+        http2_hosts -= {host for route in routes if not route.http2 for host in route.hosts}
+        bundles = self._site.bundles.bundles
+        names = {name for bundle in bundles for name in bundle.host_names}
+        for bundle in bundles:
+            for name in filter(is_valid_host, bundle.host_names):
+                pem = self._file([bundle.pem])
+                is_http2 = name in http2_hosts and not name.startswith("*.")
+                yield f"{pem} [{_HTTP2_FIRST}] {name}" if is_http2 else f"{pem} {name}"
+                for host in sorted(http2_hosts - names) if name.startswith("*.") else ():
+                    if is_valid_host(host) and host.partition(".")[2] == name[2:]:
+                        yield f"{pem} [{_HTTP2_FIRST}] {host}"
 
     def _routing_again(self, version: str = "%HV") -> Iterator[str]:
         """The rules of an internal frontend, whose requests already have their forwarded headers."""

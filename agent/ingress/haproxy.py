@@ -78,6 +78,7 @@ def find_program(path: str) -> Program | None:
         supports_middleware="+LUA" in build and "+PCRE" in build,
         max_per_address=per_address,
         supports_pool_names=version >= POOL_NAMES_SINCE,
+        hides_cut_responses=version < (3, 0),
         blames_client_for_timeouts=version in ((3, 0), (3, 1)),
     )
     return Program(os.path.abspath(path), version_match[1], host)

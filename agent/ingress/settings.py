@@ -29,6 +29,7 @@ class IngressSettings(msgspec.Struct, frozen=True, kw_only=True):
     floating_ip_hook: str = ""
     max_header_kb: int = 32
     max_connections: int = 0
+    prefer_http2: bool = False
 
 
 def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
@@ -42,4 +43,5 @@ def ingress_settings(options: Mapping[str, str]) -> IngressSettings:
         floating_ip_hook=client_options.FLOATING_IP_HOOK.read(options),
         max_header_kb=client_options.MAX_HEADER_KB.read(options),
         max_connections=client_options.MAX_CONNECTIONS.read(options),
+        prefer_http2=client_options.PREFER_HTTP2.read(options),
     )

@@ -153,6 +153,7 @@ HTTP_PORT = _port("ingress.http_port", "80", "The port for plain HTTP to ingress
 MAX_CONNECTIONS = Option("ingress.max_connections", lambda text: _number(text, 0, 1_000_000, "a number"), "0",
                          "The limit on open connections, with none per address. 0 sizes both by the host's memory")
 MAX_HEADER_KB = Option("ingress.max_header_kb", lambda text: _number(text, 16, 256, "a number"), "32", "The size limit of request headers")
+PREFER_HTTP2 = Option("ingress.prefer_http2", switch, "false", "Prefer HTTP/2 even with HAProxy before 3.0, on which a response that was cut off then looks complete")
 TRUSTED_PROXIES = Option("ingress.trusted_proxies", _listed(lambda text: str(ipaddress.ip_network(text))), "",
                          "The CIDRs whose forwarded headers are kept")
 READ_ONLY_LOGS = Option("logs.read_only", switch, "false", "Mount the log directory read-only in tasks")

@@ -223,8 +223,8 @@ def test_no_payment_runs_twice_through_ten_killed_instances_and_ten_updates(defa
     outcomes = Counter(during_kills.values()), Counter(during_updates.values())
     print("Kills: {}. Updates: {}.".format(*map(dict, outcomes)), f"Recorded: {recorded.total()}")
     assert not {number: count for number, count in recorded.items() if count > 1}
-    assert set(during_updates.values()) == {"200 over HTTP/2"}
-    assert outcomes[0]["502 over HTTP/2"] >= 10
+    assert set(during_updates.values()) == {"200"}
+    assert outcomes[0]["502"] >= 10
     sent = during_kills | during_updates
     assert {number for number, status in sent.items() if status.startswith("200")} <= set(recorded)
 

@@ -159,7 +159,15 @@ def test_twenty_rolling_updates_under_http2_load_lose_no_request(tmp_path):
         stop, reports = threading.Event(), []
 
         def load():
-            command = ["h2load", "-n4000", "-c8", "-m4", "--rps=50", f"-d{tmp_path}/body"]
+            command = [
+                "h2load",
+                "--npn-list=h2",
+                "-n4000",
+                "-c8",
+                "-m4",
+                "--rps=50",
+                f"-d{tmp_path}/body",
+            ]
             command += [f"--connect-to=127.0.0.1:{site.port}", f"https://{HOST}/"]
             while not stop.is_set():
                 reports.append(subprocess.check_output(command, text=True, timeout=120))

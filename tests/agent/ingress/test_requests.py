@@ -57,7 +57,7 @@ async def test_each_request_goes_to_the_longest_prefix_of_its_most_specific_host
 
 
 async def test_https_has_http2_forwarded_headers_a_redirect_and_an_access_log(tmp_path):
-    async with ingress_node(tmp_path) as node:
+    async with ingress_node(tmp_path, prefer_http2=True) as node:
         await node.serve(route("web", await node.instance("one"), redirect=True))
         broken = Bundle(host_names=["broken.example.org"], pem="not a certificate")
         await node.certify(HOST, more=[broken], challenge_hosts=[HOST], thumbprint="print")

@@ -97,7 +97,7 @@ async def logged_statuses(node, path):
 
 @EVERY_CLIENT
 async def test_a_dropped_post_gets_a_502_from_a_route(tmp_path, client):
-    async with ingress_node(tmp_path) as node:
+    async with ingress_node(tmp_path, prefer_http2=True) as node:
         instance, dropped = await dropping_instance(node)
         await node.serve(route("web", instance))
         await node.certify(HOST)
@@ -124,7 +124,7 @@ async def test_a_dropped_post_gets_a_502_from_the_built_in_proxy(tmp_path, clien
 
 @pytest.mark.parametrize("version", ["1.1", "2"])
 async def test_a_dropped_request_gets_a_502_on_every_other_path(tmp_path, version):
-    async with ingress_node(tmp_path) as node:
+    async with ingress_node(tmp_path, prefer_http2=True) as node:
         instance, dropped = await dropping_instance(node)
         (tmp_path / "web.pem").write_text(node.pem("named.example.org"))
         named = ProxiedService(

@@ -1,4 +1,4 @@
-"""A client that sends slow POSTs over HTTP/2 to the application in tests/drill/payments, and keeps a ledger of them."""
+"""A client that sends slow POSTs over HTTPS to the application in tests/drill/payments, and keeps a ledger of them."""
 
 import contextlib
 import itertools
@@ -42,7 +42,7 @@ class Payments:
             sender.join()
 
     def is_served(self):
-        return all(_request(host)[0] == "200 over HTTP/2" for host in self._hosts)
+        return all(_request(host)[0] == "200" for host in self._hosts)
 
     def recorded(self):
         """Return the numbers that the application has recorded, or [] while it is down."""
@@ -53,7 +53,7 @@ class Payments:
 def _request(host, query="", *options):
     command = ["curl", "-sk", "--http2", "--noproxy", "*", "-m", "60", *options]
     command += ["--resolve", f"{HOST_NAME}:443:{host.address}"]
-    command += ["-w", "%{stderr}%{http_code} over HTTP/%{http_version}"]
+    command += ["-w", "%{stderr}%{http_code}"]
     done = subprocess.run(
         [*command, f"https://{HOST_NAME}/cgi-bin/pay{query}"], capture_output=True, text=True
     )
