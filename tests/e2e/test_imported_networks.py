@@ -1,6 +1,7 @@
 """Imported applications on a default two-node cluster: names, published ports and allowed host directories."""
 
 import contextlib
+import json
 import os
 import socket
 import subprocess
@@ -10,6 +11,8 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from nomadpy.importers.jobs.stack import TEMPLATE_HASH_KEY
+from nomadpy.models.jobs.stack_meta import FRESH_CONTAINERS_KEY
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
 from tests.support.lan_hosts import lan
 from tests.support.waiting import wait
@@ -80,7 +83,7 @@ def manifests(name, node, kind="Deployment", **service):
     pod = {"nodeName": node, "terminationGracePeriodSeconds": 1, "containers": [container]}
     template = {"metadata": {"labels": {"app": name}}, "spec": pod}
     specs = {
-        kind: {"serviceName": name, "template": template},
+        kind: {"template": template} | ({"serviceName": name} if kind == "StatefulSet" else {}),
         "Service": {
             "selector": {"app": name},
             "ports": [{"port": 80, "targetPort": "http"}],
@@ -125,6 +128,24 @@ def test_kubernetes_names_work_across_imports_and_nodes_without_host_ports(site)
         expect_page(site, "web", address, "db-0 10.187.")
     expect_page(site, "web", "web", " 10.187.")
     assert not host_ports(site, "web")
+
+
+@pytest.mark.parametrize("has_hash", [True, False])
+def test_a_new_service_leaves_the_other_pods_running(site, has_hash):
+    name = "hashed" if has_hash else "unhashed"
+    words, text = ("import", "-apply", "-name", name, "k8s", "-"), manifests(name, "h1")
+    site.cli(*words, stdin=text)
+    if not has_hash:
+        job = site.api.get(f"/v1/job/{name}")
+        [group] = job["TaskGroups"]
+        del job["Meta"][FRESH_CONTAINERS_KEY], group["Meta"][TEMPLATE_HASH_KEY]
+        group["Meta"]["chart"], group["Networks"][0]["Hostname"] = "1", ""
+        site.cli("job", "run", "-json", "-", stdin=json.dumps({"Job": job}))
+    before = site.api.get(f"/v1/job/{name}")["Version"]
+    site.cli(*words, stdin=f"{text}---\n{manifests(f'{name}-extra', 'h2')}")
+    assert site.api.get(f"/v1/job/{name}")["Version"] == before
+    expect_page(site, name, f"{name}-extra", f"{name}-extra-")
+    site.cli("stack", "rm", name)
 
 
 def test_an_existing_stack_joins_the_network_only_on_request_and_then_stays(site):

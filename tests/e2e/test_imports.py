@@ -19,8 +19,9 @@ import pytest
 from nomadpy.cli.main import main
 from nomadpy.demo.client import until
 from nomadpy.demo.dockerd import IMAGE, Docker, make_image
+from nomadpy.importers.target import Cluster
 from tests.support.docker_daemon import PrivateDocker
-from tests.support.import_samples import DIRECTORY, SAMPLES
+from tests.support.import_samples import DIRECTORY, SAMPLES, imported, text_of
 from tests.support.network_namespaces import ip, own_network
 from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
 
@@ -132,6 +133,8 @@ def test_a_sample_runs(cluster: RealCluster, cli: Cli, name: str) -> None:
         name.partition("/")[0],
         DIRECTORY / name,
     ]
+    offline = imported(name.partition("/")[0], text_of(name), options={"cluster": Cluster(False)})
+    words += [f"-accept={finding.name}" for finding in offline.report if finding.stops]
     if "t0ken" in expected.prints[0]:
         advice = cli(*words, status=1).splitlines()[-1]
         assert cli("stack", "ls") == "No stacks\n"
@@ -239,11 +242,42 @@ def test_a_kubernetes_upgrade_keeps_its_data_and_a_rollback_restores_its_secret(
         return cli("import", "-apply", *flags, "k8s", tmp_path / "db.json", status=status)
 
     apply("a", "-strict")
-    assert "blocker: the value of s__password changes" in apply("b", "-strict", status=1)
-    apply("b")
+    assert "s__password: blocker: its value changes" in apply("b", status=1)
+    apply("b", "-accept=s__password")
     wait_for_lines(cluster, cli, "db", ["ab"])
     cli("stack", "rollback", "db")
     wait_for_lines(cluster, cli, "db", ["aba"])
+
+
+def test_a_pod_with_an_unchanged_template_keeps_running(
+    cluster: RealCluster, cli: Cli, tmp_path: Path
+) -> None:
+    def apply(chart: str, setting: str, *flags: str, status: int = 0) -> str:
+        container = {
+            "name": "c",
+            "image": IMAGE,
+            "command": ["sh", "-c", "[ $NAME = $(hostname) ] && echo named; exec sleep 600"],
+            "env": [{"name": "NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
+            "envFrom": [{"configMapRef": {"name": "m"}}],
+            "volumeMounts": [{"name": "work", "mountPath": "/work"}],
+        }
+        volumes = [{"name": "work", "emptyDir": {}}]
+        pod = {"terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes}
+        metadata = {"name": "keeper", "labels": {"chart": chart}}
+        objects = [
+            {"kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"SETTING": setting}},
+            {"kind": "Deployment", "metadata": metadata, "spec": {"template": {"spec": pod}}},
+        ]
+        (tmp_path / "keeper.json").write_text(json.dumps(objects))
+        return cli("import", "-apply", *flags, "k8s", tmp_path / "keeper.json", status=status)
+
+    apply("1", "a")
+    wait_for_lines(cluster, cli, "keeper", ["named"])
+    apply("2", "a")
+    assert "-accept keeper.emptyDir" in apply("2", "b", status=1)
+    assert [row["JobVersion"] for row in allocations(cli, "keeper")] == [0]
+    apply("2", "b", "-accept=keeper.emptyDir")
+    assert [row["JobVersion"] for row in allocations(cli, "keeper")] == [1]
 
 
 @pytest.mark.long

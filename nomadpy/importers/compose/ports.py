@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from nomadpy.importers.compose.derived import is_job
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.swarm.names import full_names, hostname_of
 from nomadpy.importers.compose.swarm.templates import is_template
@@ -80,7 +81,8 @@ def connect(project: Project, workloads: dict[str, Workload]) -> None:
                     if not mapping.outside and not mapping.address:
                         group.ports[group.port(mapping.inside)].is_public = True
         may_serve = project.inputs.compose_semantics or workload.type in ("service", "system")
-        if not routed and len(workloads) > 1 and may_serve:
+        is_task = is_job(service) or name in project.steps
+        if not routed and len(workloads) > 1 and may_serve and not is_task:
             ports = ", ".join(map(str, sorted({mapping.inside for mapping in mappings})))
             service.differs(
                 f"other services can reach it only on these ports: {ports}; add any others to `expose`"

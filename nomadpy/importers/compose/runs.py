@@ -80,7 +80,7 @@ def _check_six_fields(cron: Field) -> None:
     )
     if error_of(cron.text()):
         raise cron.error(f"is invalid, because {advice}")
-    cron.differs(advice)
+    cron.blocks(advice)
 
 
 def add_dispatch(

@@ -419,6 +419,7 @@ def _file(project: Project, task: str, section: str, entry: Field) -> tuple[Fiel
 def _content(project: Project, declared: Field) -> bytes | None:
     declared.ignore("name")
     if _is_external(declared):
+        declared.ignore("external")
         return None
     if declared["content"]:
         return declared["content"].text().encode()

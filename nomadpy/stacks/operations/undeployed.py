@@ -59,7 +59,8 @@ def undeployed_service(
         sources, services=[name], with_dependencies=False, repeat_findings=False
     )
     plan = plan_project(client, selected)
-    [text] = plan.checked.stack.jobs
+    # Any others are its `pre_start` steps, on which it depends.
+    *_, text = plan.checked.stack.jobs
     service = _service(text, name)
     job = view(Job, service.job)
     existing = job_document(client, job.id, job.namespace, optional=True)

@@ -127,8 +127,6 @@ rejected:
   - {service: {secrets: [s]}, secrets: {s: {file: f, driver_opts: {a: b}}}}
   - {service: {secrets: [s]}, secrets: {s: {file: f, template_driver: golang}}}
   - {service: {configs: [c]}, configs: {c: {file: f, template_driver: golang}}}
-  - {service: {secrets: [s]}, secrets: {s: {external: {name: other}}}}
-  - {service: {configs: [c]}, configs: {c: {external: {name: other}}}}
   - jobs: {j: {image: i, triggers: {schedule: [{cron: "0 3 * * *", missed_fires: skip}]}}}
 
 # The last field of each case changes nothing, and cannot affect data, access or whether the application works.
@@ -146,6 +144,8 @@ harmless:
   - {service: {secrets: [s]}, secrets: {s: {file: f, name: other}}}
   - {service: {configs: [c]}, configs: {c: {file: f, labels: {a: b}}}}
   - {service: {configs: [c]}, configs: {c: {file: f, name: other}}}
+  - {service: {secrets: [s]}, secrets: {s: {external: {name: other}}}}
+  - {service: {configs: [c]}, configs: {c: {external: {name: other}}}}
   - networks: {default: {labels: {a: b}}}
   - networks: {default: {name: other}}
   - networks: {default: {attachable: true}}
