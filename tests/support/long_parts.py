@@ -45,7 +45,7 @@ PARTS = {
     "drill-backups": "drill/test_default_backups.py",
     "drill-disks": "drill/test_default_disks.py",
     "drill-chaos": "drill/test_default_chaos.py",
-    "drill-runs": "drill/test_default_runs.py",
+    "drill-runs": "drill/test_default_runs.py drill/test_default_schedule.py",
     "drill-hosts": "drill/test_default_hosts.py drill/test_lost_host.py drill/test_connection_resets.py",
     "drill-postgres": "drill/test_postgres.py drill/test_postgres_maintenance.py",
     "drill-failover": "drill/test_postgres_failover.py",
