@@ -297,13 +297,22 @@ class Client(BaseClient):
             return downloads.read_output(self._transport.call, run, name, index=index, group=group)
 
     def read_stdout(
-        self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
+        self,
+        run: Run | str,
+        *,
+        index: int | None = None,
+        group: str = "",
+        task: str = "",
+        check: bool = True,
     ) -> bytes:
-        """Return the stdout of a finished run's task, with a NomadWarning if it may have been cut or altered."""
+        """Return the stdout of a finished run's task, with a NomadWarning if it is not exact.
+
+        Raises RunFailedError if part of it was lost, unless `check` is false.
+        """
         run = _runs.read(self._transport, run)
         with self._transport.converting_errors():
             instance, selected = downloads.select_task(run, index=index, group=group, task=task)
-        return _runs.stdout_of(self._transport, run, instance, selected)
+        return _runs.stdout_of(self._transport, run, instance, selected, check=check)
 
     def follow_stdout(
         self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
@@ -452,7 +461,7 @@ class Client(BaseClient):
         run, failure = self._finished_run(job, Deadline(timeout), progress)
         if failure and check:
             raise failure
-        output = _runs.recorded_output(self._transport, run, task) if run else None
+        output = _runs.recorded_output(self._transport, run, task, check=check) if run else None
         if run is None or output is None or run.job_id == job_id:
             allocs = self.allocations(job_id)
             if isinstance(job, Submission) and allocs and allocs[-1].create_index < job.index:

@@ -318,8 +318,11 @@ def test_stdout_is_exact_or_says_that_it_was_cut(client):
         assert not run.instances[0].tasks[0].stdout_problem
     assert run.instances[0].tasks[0].stderr_tail == data.decode()[-341:]
     run = client.call("work", payload="head -c 17000000 /dev/zero; echo end")
+    for read in (lambda: client.read_stdout(run), lambda: client.result(run.run_job_id)):
+        with pytest.raises(sdk.RunFailedError, match="last 16 MiB"):
+            read()
     with pytest.warns(sdk.NomadWarning, match="last 16 MiB"):
-        assert client.read_stdout(run) == bytes((16 << 20) - 4) + b"end\n"
+        assert client.read_stdout(run, check=False) == bytes((16 << 20) - 4) + b"end\n"
 
 
 def test_a_restarted_task_leaves_nothing_of_its_first_attempt(client):
