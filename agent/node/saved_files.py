@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import itertools
 import os
 from collections.abc import Callable
+from pathlib import Path
 
 from nomadpy.agent.drivers.docker.writable_copies import WritableCopy
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook
@@ -13,6 +15,7 @@ from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.allocations.written_file import MAX_SAVED_BYTES, WrittenFile
 from nomadpy.models.calls.variables import FileSync
 from nomadpy.models.cluster.alerts import MemoryFinding
+from nomadpy.models.jobs.preview import is_preview_job
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.variables import SYNC_FILE
@@ -38,19 +41,28 @@ class SavedFilesHook(TaskHook):
         caller: Caller,
         credentials: Callable[[], NodeProof],
         alert: Callable[[MemoryFinding], None],
+        unsaved_dir: Path,
     ) -> None:
+        """unsaved_dir: keeps the files that are too large to save, for the job's next allocation on this node."""
+        self._unsaved_dir = unsaved_dir
         self._caller, self._credentials, self._alert = caller, credentials, alert
 
     async def prepare(self, subject: HookedTask, state: HookState) -> Prepared:
         """See Hook. Without the servers, a task can restart, but a new one must not start from the original."""
         for copy in _copies(subject):
             await state.save(b"unsaved")
+            is_new = await asyncio.to_thread(copy.record) is None
             try:
                 await self._sync(subject, copy, fetch=True)
             except (NomadError, OSError) as cause:
                 if not await asyncio.to_thread(copy.record):
                     message = f"failed to load the saved {copy.target}: {cause}"
                     raise SetupError(message, recoverable=True) from cause
+            try:
+                await asyncio.to_thread(self._resume, subject, copy, is_new=is_new)
+            except OSError as cause:
+                message = f"failed to load the unsaved {copy.target}: {cause}"
+                raise SetupError(message, recoverable=True) from cause
         return Prepared()
 
     async def run(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
@@ -68,7 +80,39 @@ class SavedFilesHook(TaskHook):
     async def stop(self, subject: HookedTask, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         for copy in _copies(subject):
+            if kept := await asyncio.to_thread(self._set_aside, subject, copy):
+                subject.say(f"{copy.target} is too large to save, so this node keeps it in {kept}")
             await self._sync(subject, copy, fetch=False)
+
+    def _job_dir(self, subject: HookedTask) -> Path:
+        key = f"{subject.alloc.namespace}/{subject.alloc.job_id}"
+        return self._unsaved_dir / hashlib.sha256(key.encode()).hexdigest()[:32]
+
+    def _set_aside(self, subject: HookedTask, copy: WritableCopy) -> Path | None:
+        """Keep a file that the servers cannot take outside its allocation, which is garbage collected. Blocks."""
+        is_unsaved = copy.size() > MAX_SAVED_BYTES and copy.is_changed()
+        if not is_unsaved or is_preview_job(subject.alloc.job_id):
+            return None
+        self._unsaved_dir.mkdir(mode=0o700, exist_ok=True)
+        kept = WritableCopy(self._job_dir(subject) / subject.alloc.id, copy.task, copy.target)
+        kept.take(copy)
+        return kept.path
+
+    def _resume(self, subject: HookedTask, copy: WritableCopy, *, is_new: bool) -> None:
+        """Give a new allocation the last file that was set aside, unless a newer one has been saved since. Blocks."""
+        directory, record = self._job_dir(subject), copy.record()
+        WritableCopy(directory / subject.alloc.id, copy.task, copy.target).delete()
+        kept = [
+            other
+            for other in (
+                WritableCopy(path, copy.task, copy.target) for path in directory.glob("*")
+            )
+            if (theirs := other.record()) and theirs.version >= (record.version if record else 0)
+        ]
+        if kept and is_new:
+            newest = max(kept, key=lambda other: other.path.stat().st_mtime_ns)
+            copy.take(newest)
+            newest.delete()
 
     async def _sync(self, subject: HookedTask, copy: WritableCopy, *, fetch: bool) -> None:
         if await asyncio.to_thread(copy.is_changed):

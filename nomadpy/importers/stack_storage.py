@@ -161,6 +161,8 @@ class StackStorage:
     """The storage inputs and results of one conversion."""
 
     deployed: Deployed = field(default_factory=Deployed)
+    is_live: bool = False
+    """Whether the result is deployed, rather than written to job files."""
     map_host_dirs: bool = False
     reseed: frozenset[str] = frozenset()
     """The absolute paths and volume names whose contents the user wants replaced."""

@@ -57,12 +57,15 @@ class Applied(NamedTuple):
 
     registered: list[tuple[JobText, Row]]
     obsolete: list[str]
+    superseded: Collection[str] = ()
+    """See `StackPlan`. Detaching these needs no warning."""
 
     def report_warnings(self, warn: Callable[[str], None]) -> None:
         """Report the servers' warnings, and the jobs that the files no longer define."""
         responses = ((job.id, view(JobRegisterResponse, row)) for job, row in self.registered)
         for text in combined_warnings((job_id, row.warnings) for job_id, row in responses):
-            warn(text)
+            if not any(f'volume "{name}{end}' in text for name in self.superseded for end in '"/'):
+                warn(text)
         for job_id in map(one_line, self.obsolete):
             warn(f'Job "{job_id}" is no longer defined in the files. Use -prune to remove it.')
 
@@ -192,10 +195,9 @@ def add_instance_volumes(
         if not per_alloc or count > ((group.scaling and group.scaling.max) or count):
             return
         if count > MAX_MEMBERS:
-            client.warn(
-                f"Warning: no volumes were created, so the new instances cannot start. Scale to at most {MAX_MEMBERS}."
+            raise CliError(
+                f"Cannot create the volumes of {count} instances. Scale to at most {MAX_MEMBERS}."
             )
-            return
         existing = {volume["Name"] for volume in host_volumes(client, job.namespace)}
         shared = existing & {request.source for request in requests}
         rules = frozenset(

@@ -44,7 +44,7 @@ from nomadpy.stacks.data_changes import (
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.jobs import stack_jobs, task_names
 from nomadpy.stacks.lock import DeployLock
-from nomadpy.stacks.record import warn_of_unfinished_restore
+from nomadpy.stacks.record import has_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.releases.forecast import RevertForecast, forecast_revert
 from nomadpy.stacks.releases.update_groups import update_groups
@@ -130,6 +130,7 @@ class StackPlan:
     forecast: RevertForecast = field(default_factory=lambda: RevertForecast({}))
     superseded: frozenset[str] = frozenset()
     """The volumes that give way to another version of their local files, and that no service has written to."""
+    is_partly_restored: bool = False
 
     @property
     def changed(self) -> bool:
@@ -198,9 +199,15 @@ class StackPlan:
                 f"Finish it with `{format_command(settings, 'up', ['-restore'])}`, or give up on the data with `{format_command(settings, 'down', ['-v'])}`."
             )
         if not allow_data_loss:
+            if self.is_partly_restored:
+                raise CliError(
+                    f'No changes were made: a restore of "{self.state.name}" did not finish, so its data may be from different '
+                    "times. To finish it, run `nomadpy backup restore` again. To start on that data, add -allow-data-loss."
+                )
             self.check_losses(settings, from_files=not self.scope.rollback_to)
             self._check_reseeded_files()
             self._check_inspected()
+            self._check_protected()
             self._check_single_writer()
         if self.scope.rollback_to:
             self.check_volumes_exist()
@@ -275,6 +282,18 @@ class StackPlan:
             )
             raise CliError(each_line([head, *lines, tail]))
 
+    def _check_protected(self) -> None:
+        storage = self.checked.stack.storage
+        if storage is None or storage.creates_volumes:
+            return
+        changed = {change.job for change in self.changes if change.action != "unchanged"}
+        jobs = (job.job for job in self.checked.stack.jobs if job.id in changed)
+        tasks = {task for job in jobs for task in task_names(job)}
+        if lines := [f"  {task}: {path}" for task, path in storage.unprotected if task in tasks]:
+            head = "No changes were made, because this token cannot mount volumes for these paths, whose data would be lost:"
+            tail = "Use a token with the deployer role. If the data is disposable, list the path under `tmpfs`, or add -allow-data-loss."
+            raise CliError(each_line([head, *lines, tail]))
+
     def _check_single_writer(self) -> None:
         lines = [
             f"  {new} would write to {mount.label}, which {old.id} still uses"
@@ -322,8 +341,6 @@ class StackPlan:
 
 def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) -> StackPlan:
     """Query the cluster for the effects of a deployment, and change nothing. Raises CliError."""
-    if any(job.stop for job in state.specs):
-        warn_of_unfinished_restore(client, state.namespace, state.name)
     checked = check_stack(
         client,
         stack,
@@ -334,6 +351,9 @@ def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) ->
     )
     data = inspect_data(client, state, checked, scope)
     plan = make_plan(state, checked, scope, data, SystemClock.now_ns())
+    is_stopped = any(job.stop for job in state.specs)
+    if is_stopped and has_unfinished_restore(client, state.namespace, state.name):
+        plan = replace(plan, is_partly_restored=True)
     if scope.rollback_to or not any(change.action == "update" for change in plan.changes):
         return plan
     return replace(plan, forecast=forecast_revert(client, state.namespace, checked))

@@ -113,10 +113,6 @@ def _decode(path: str, items: dict[str, str]) -> Record:
         ) from error
 
 
-def warn_of_unfinished_restore(client: Client, namespace: str, name: str) -> None:
-    """Warn before a deployment starts services on volumes of which only some were restored."""
-    if read_items(client, restore_path(name), namespace, optional=True):
-        client.warn(
-            f'Warning: a restore of "{name}" did not finish, so its data may be from different times. '
-            "To finish it, run `nomadpy backup restore` again."
-        )
+def has_unfinished_restore(client: Client, namespace: str, name: str) -> bool:
+    """Whether `backup restore` has restored only some of a stack's data. Raises CliError."""
+    return bool(read_items(client, restore_path(name), namespace, optional=True))

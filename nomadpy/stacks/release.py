@@ -126,7 +126,7 @@ class Deployer:
             self._client, self.plan.checked, self._client.listener, before_register, self._register
         )
         self._record_release(applied, f"rollback to {rollback_to}" if rollback_to else "")
-        return applied
+        return applied._replace(superseded=self.plan.superseded)
 
     def finish(self, status: int, *, is_detached: bool = False) -> int:
         """Complete the record. Returns `status`, or 1 if the release has failed for a reason that the caller did not see."""

@@ -11,7 +11,7 @@ from nomadpy.api_client.settings import resolve_settings
 from nomadpy.restore import volumes
 from nomadpy.restore.application import apply, plan_application
 from nomadpy.restore.journal import Part
-from nomadpy.stacks.record import warn_of_unfinished_restore
+from nomadpy.stacks.record import has_unfinished_restore
 from tests.e2e.test_volume_backups import cluster, create  # noqa: F401
 from tests.support.real_cluster import group, job, shell
 
@@ -57,8 +57,7 @@ def test_writes_after_an_interrupted_restore_survive_its_rerun_and_undo(
         with pytest.raises(KeyboardInterrupt):
             restore(earlier_ns)
         assert "stays stopped" in events[-1]
-        warn_of_unfinished_restore(client, "default", "shop")
-        assert "did not finish" in events[-1]
+        assert has_unfinished_restore(client, "default", "shop")
         run_and_write("new")
         undo_ns, contents = restore(earlier_ns)
         assert contents == ["old", "old"]

@@ -167,7 +167,7 @@ def test_stack_deploy_uses_the_namespaces_login_and_can_opt_out_of_copies(app):
         assert f"no copy of {registry.host}/db:1: the stack has opted out" in output
         registry.publish("db:1", "32")
         assert "stack deploy -pull" in app.cli("stack", "outdated", app.name, status=2)
-    assert f'"db" keeps {digest[7:19]}' in app.cli("stack", "deploy")
+    assert "No jobs were changed" in app.cli("stack", "deploy", status=1)
     crash(app)
     assert version(app) == "31"
     assert not [row for row in app.site.api.get("/v1/images") if digest in row["Origin"]]

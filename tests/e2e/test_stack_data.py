@@ -4,9 +4,11 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 
 import pytest
 
@@ -47,9 +49,10 @@ def test_an_update_and_its_rollback_change_the_files_and_keep_the_data(app):
     app.write("library/README", "uploads go here")
     app.write("static/page", "two ")
     app.write("key", "hunter2")
-    printed = app.cli("up")
-    assert "`nomadpy up -reseed ./library`" in printed
+    printed = app.cli("up", status=1)
+    assert "-reseed ./library" in printed
     assert "-reseed ./seeded" not in printed
+    printed = app.cli("up", "-keep-volume", "./library")
     read = "echo $(cat /static/page /run/secrets/key) $(cat /library/* /db/row /seeded/row /seeded/first)"
     assert app.sh("a", read) == "two hunter2 kept kept kept seed"
     rollback = app.cli("stack", "rollback", app.name)
@@ -61,6 +64,74 @@ def test_an_update_and_its_rollback_change_the_files_and_keep_the_data(app):
     app.cli("down", "-v")
     assert app.volumes() == [f"{app.name}-dir-library", f"{app.name}-dir-seeded"]
     assert not app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
+
+
+def test_a_mounted_directory_follows_local_edits_until_a_service_writes_to_it(app):
+    app.define({"a": service("./html:/html", "./extra:/html/mounted:ro")})
+    app.write("extra", "")
+    app.write("html/page", "one")
+    app.write("html/old/page", "old")
+    app.cli("up")
+    app.write("html/page", "two")
+    shutil.rmtree(app.directory / "html/old")
+    printed = app.cli("up")
+    assert "files at /html: changed" in printed
+    assert "detaches" not in printed
+    assert app.sh("a", "echo $(cat /html/page; echo; ls /html)") == "two mounted page"
+    app.cli("stack", "rollback", app.name)
+    assert app.sh("a", "echo upload > /html/upload; cat /html/page /html/old/page") == "oneold"
+    running = app.allocations("a")
+    assert "a service has written" in app.cli("up", status=1)
+    assert (app.allocations("a"), app.sh("a", "cat /html/upload")) == (running, "upload")
+
+
+@pytest.mark.long
+def test_a_volume_without_a_baseline_gets_an_edit_and_passes_on_its_backup_schedule(app):
+    app.define({"a": service("./html:/html")})
+    app.write("html/deep/page", "one")
+    app.cli("up")
+    api, path = app.site.api, f"/v1/var/nomad/jobs/~stack-{app.name}"
+    items = api.get(path)["Items"]
+    record = json.loads(items["record"])
+    del record["baselines"]
+    api.put(path, {"Items": items | {"record": json.dumps(record)}})
+
+    def volume(name):
+        [stub] = (row for row in api.get("/v1/volumes", type="host") if row["Name"] == name)
+        return api.get(f"/v1/volume/host/{stub['ID']}")
+
+    scheduled = volume(f"{app.name}-dir-html") | {"Backup": {"Schedule": "0 3 1 1 *"}}
+    api.put("/v1/volume/host/create", {"Volume": scheduled | {"Allocations": None}})
+    app.write("html/deep/page", "two")
+    app.cli("up")
+    assert app.sh("a", "cat /html/deep/page") == "two"
+    assert volume(f"{app.name}-dir-html--2")["Backup"]["Schedule"] == "0 3 1 1 *"
+
+
+@pytest.mark.long
+def test_a_write_during_the_update_to_edited_files_fails_up_and_is_kept(app):
+    script = "trap 'echo last > /html/dump; exit' TERM; sleep 3600 & wait"
+    app.define({"a": service("./html:/html", command=["sh", "-c", script])})
+    app.write("html/page", "one")
+    app.cli("up")
+    app.write("html/page", "two")
+    back = re.search(r"run: nomadpy (stack rollback .*)", app.cli("up", status=1))[1]
+    app.cli(*shlex.split(back))
+    assert app.sh("a", "cat /html/dump") == "last"
+
+
+@pytest.mark.long
+def test_a_directory_copy_into_a_volume_saves_what_it_replaces(app, tmp_path):
+    app.define({"a": service("data:/data")}, volumes={"data": {}})
+    app.cli("up")
+    app.sh("a", "printf before > /data/row")
+    app.write("dump/row", "after")
+    app.write("dump/new", "")
+    app.cli("cp", "dump/.", "a:/data", XDG_STATE_HOME=str(tmp_path / "state"))
+    [saved] = tmp_path.glob("state/nomadpy/replaced/*/*")
+    with tarfile.open(saved) as archive:
+        assert archive.extractfile("row").read() == b"before"
+    assert app.sh("a", "cat /data/row") == "after"
 
 
 @pytest.mark.long
@@ -121,7 +192,8 @@ def test_a_service_with_a_volume_rolls_back_only_if_its_data_cannot_have_changed
     deploy(0)
     app.sh("a", "echo kept > /data/row")
     first = app.allocations("a")
-    assert "No service was changed" in deploy(1, image="127.0.0.1:1/missing:1")
+    assert "cannot be checked for VOLUME" in deploy(1, image="127.0.0.1:1/missing:1")
+    assert "No service was changed" in app.cli("up", "-allow-data-loss", status=1)
     assert app.allocations("a") == first
     assert not app.site.api.get("/v1/jobs", prefix="fetch-image")
 
@@ -160,7 +232,7 @@ def test_reseeding_keeps_the_old_volume_and_ro_deploys_local_changes(app):
     assert "-allow-data-loss" in app.cli("stack", "rollback", app.name, status=1)
     app.cli("stack", "rollback", "-allow-data-loss", app.name)
     app.cli("down")
-    app.cli("up")
+    app.cli("up", "-keep-volume", "./data")
     assert app.sh("a", "cat /data/*") == "oneonerow"
     app.define({"a": service("./data:/data:ro")})
     for content in ("three", "four"):
@@ -187,12 +259,25 @@ def test_a_registry_images_volume_is_kept_even_when_the_local_docker_is_unavaila
         app.sh("a", "echo row > /db/row")
         no_docker = f"unix://{app.directory}/none"
         # The pin remembers its image's volumes, so only a new image needs Docker.
-        assert "Cannot check whether" not in app.cli("up", V="1", DOCKER_HOST=no_docker)
+        app.cli("up", V="1", DOCKER_HOST=no_docker)
         image = served.push("other", "2", volumes=("/db",))
         app.define({"a": service(image=image, environment=["V"], healthcheck={})})
-        printed = app.cli("up", V="2", DOCKER_HOST=no_docker)
-    assert "Cannot check whether" in printed
+        assert "cannot be checked for VOLUME" in app.cli(
+            "up", V="2", DOCKER_HOST=no_docker, status=1
+        )
+        app.cli("up", "-allow-data-loss", V="2", DOCKER_HOST=no_docker)
     assert app.sh("a", "echo $V $(cat /db/row)") == "2 row"
+
+
+@pytest.mark.long
+def test_a_local_image_stays_deployed_while_the_local_docker_is_unavailable(app):
+    app.write("Dockerfile", f"FROM {IMAGE}\nVOLUME /db\n")
+    app.run("docker", "build", "--tag=127.0.0.1:1/own:1", ".")
+    app.define({"a": service(image="127.0.0.1:1/own:1")})
+    app.cli("up")
+    printed = app.cli("up", DOCKER_HOST=f"unix://{app.directory}/none")
+    assert "Keeping the deployed upload" in printed
+    assert f"{app.name}-a: unchanged" in printed
 
 
 @pytest.mark.long
@@ -323,14 +408,15 @@ def test_services_and_profiles_select_what_is_deployed(app):
 
 
 @pytest.mark.long
-def test_a_token_without_volumes_or_variables_still_deploys_and_is_warned(app):
+def test_a_token_without_volumes_or_variables_deploys_only_with_consent(app):
     rules = 'namespace "default" { policy = "write" }'
     app.site.api.put("/v1/acl/policy/deploy", {"Name": "deploy", "Rules": rules})
     token = app.site.api.put("/v1/acl/token", {"Type": "client", "Policies": ["deploy"]})[
         "SecretID"
     ]
     app.define({"a": service("/cache")})
-    printed = app.cli("up", NOMAD_TOKEN=token)
+    assert "a: /cache" in app.cli("up", NOMAD_TOKEN=token, status=1)
+    printed = app.cli("up", "-allow-data-loss", NOMAD_TOKEN=token)
     assert "has no volume at /cache" in printed
     assert "the release is not recorded" in printed
     app.cli("down", NOMAD_TOKEN=token)
@@ -470,6 +556,7 @@ def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
     app.cli("up")
     assert app.sh("a", "cat /app.conf") == "two++"
     app.write("app.conf", "three")
+    assert "-keep-volume ./app.conf" in app.cli("up", status=1)
     assert "the local file's owner and mode" in app.cli("up", "-reseed", "./app.conf")
     assert (app.sh("a", "cat /app.conf"), len(app.volumes())) == ("three", 2)
 

@@ -41,7 +41,9 @@ def test_deployed_stacks_keep_their_mounts_and_data(tmp_path, monkeypatch):
         allocations = exposed.allocations("a")
 
         monkeypatch.undo()
-        assert "cluster finalize" in running.cli("up")
+        for app in (running, stopped):
+            assert "-keep-volume ./empty" in app.cli("up", status=1)
+        assert "cluster finalize" in running.cli("up", "-keep-volume", "./empty")
         site.host.stop()
         site.host.start()
         wait(
@@ -52,7 +54,7 @@ def test_deployed_stacks_keep_their_mounts_and_data(tmp_path, monkeypatch):
 
         for app in (running, stopped):
             app.write("conf/file", "two")
-            app.cli("up")
+            app.cli("up", "-keep-volume", "./empty")
             assert (
                 app.sh("a", "cat /empty/row /large/row /named/row /conf/file")
                 == "kept\n" * 3 + "two"

@@ -3,6 +3,7 @@
 import pytest
 
 from nomadpy.agent.dns.directory import Directory
+from nomadpy.importers.inputs import Sandbox
 from nomadpy.importers.report import condensed
 from nomadpy.importers.stack_storage import Deployed, StackStorage
 from nomadpy.importers.target import Cluster
@@ -10,6 +11,7 @@ from nomadpy.jobspec.docker_needs import CAPS, VOLUMES, needs_of
 from nomadpy.models.jobs.preview import preview_name
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.stacks.building.previews import allow_outside
 from nomadpy.stacks.cluster import unmet
 from tests.support.import_samples import imported
 
@@ -329,10 +331,10 @@ def test_a_host_name_that_cannot_be_served_is_rejected(value, error):
         service(f"x-nomadpy-expose: {value}")
 
 
-def preview(fields, volume="{}"):
+def preview(fields, volume="{}", **options):
     name = preview_name("shop", "a-branch-with-a-long-name" * 4)
     text = f"services: {{a: {{image: i, {fields}}}}}\nvolumes: {{v: {volume}}}"
-    return name, project(text, name=name)
+    return name, project(text, name=name, **options)
 
 
 def test_a_preview_shares_no_host_name_port_or_volume_with_the_original():
@@ -363,7 +365,7 @@ def test_a_stored_secret_replaces_the_environment_variable_that_compose_uses():
 
 
 @pytest.mark.parametrize(
-    ("setting", "is_reported"),
+    ("setting", "is_outside"),
     [
         ("URL=postgresql+asyncpg://app:hunter2@db.example.org:5432/shop", True),
         ("URL=redis://10.0.0.5", True),
@@ -373,13 +375,38 @@ def test_a_stored_secret_replaces_the_environment_variable_that_compose_uses():
         ("DB_HOST=localhost", False),
         ("URL=https://api.example.org", False),
         ("DB_HOST=127.0.0.1", False),
+        ("DB_HOST=db.example.org:5432", True),
+        ("ELASTICSEARCH_URL=https://search.example.org", True),
+        ("DSN=Host=db.example.org;Database=shop;Password=hunter2", True),
+        ("DATABASE_URL=shop.db", False),
+        ("DATABASE_URL=sqlite:///data/shop.db", False),
+        ("DATABASE_URL=file:./dev.db", False),
+        ("DB_HOST=/var/run/postgresql", False),
     ],
 )
-def test_a_preview_names_the_variables_that_lead_to_an_outside_database(setting, is_reported):
-    text = report(preview(f"environment: ['{setting}']")[1])
-    assert (f"outside this project in {setting.partition('=')[0]}," in text) == is_reported
-    assert "hunter2" not in text
-    assert "outside this project" not in report(service(f"environment: ['{setting}']"))
+def test_a_preview_is_rejected_if_a_variable_leads_to_an_outside_database(setting, is_outside):
+    fields = f"environment: ['{setting}']"
+    assert "outside this project" not in report(service(fields))
+    if not is_outside:
+        assert "outside this project" not in report(preview(fields)[1])
+        return
+    for sandbox in (None, Sandbox(is_open=True)):
+        with pytest.raises(
+            InvalidRequestError, match=f"{setting.partition('=')[0]} names"
+        ) as error:
+            preview(fields, sandbox=sandbox)
+        assert "hunter2" not in error.value.message
+    allowed = allow_outside(Sandbox(), ["network", error.value.message.split()[-1]])
+    assert "outside this project" not in report(preview(fields, sandbox=allowed)[1])
+
+
+def test_a_preview_connects_only_to_what_is_allowed_and_needs_the_cluster_network_for_that():
+    sandbox = allow_outside(Sandbox(), ["198.51.100.0/24"])
+    fields = "environment: [DB_HOST=198.51.100.7]"
+    _, result = preview(fields, sandbox=sandbox, cluster=Cluster(True))
+    assert result.job().network_policy.egress.allow == ["198.51.100.0/24"]
+    with pytest.raises(InvalidRequestError, match="network enable"):
+        preview(fields, sandbox=sandbox, cluster=Cluster(False))
 
 
 @pytest.mark.parametrize(
@@ -391,12 +418,11 @@ def test_a_preview_names_the_variables_that_lead_to_an_outside_database(setting,
         ("hunter2", False),
     ],
 )
-def test_a_preview_says_that_it_gets_the_projects_secret_files(content, has_outside_database):
+def test_a_preview_names_the_files_whose_database_it_cannot_reach(content, has_outside_database):
     compose = "services: {a: {image: i, secrets: [db]}}\nsecrets: {db: {file: db.txt}}"
     files = {"db.txt": content}
     text = report(project(compose, files, name=preview_name("shop", "login")))
-    assert "the same secrets as the project" in text
-    assert ("outside this project in /run/secrets/db," in text) == has_outside_database
+    assert ("/run/secrets/db is outside this project" in text) == has_outside_database
     assert "hunter2" not in text
     assert "preview" not in report(project(compose, files))
 

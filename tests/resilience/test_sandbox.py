@@ -12,7 +12,7 @@ from nomadpy.runtime.entropy import SeededEntropy
 
 
 @pytest.mark.parametrize("project", ["a", "ninechars-b", "a-project-with-a-long-name"])
-def test_only_a_chaos_preview_is_limited_to_the_jobs_that_it_lists(project):
+def test_a_preview_is_limited_to_the_jobs_that_it_lists(project):
     def reaches(branch, *listed):
         job = f"{preview_name(project, branch)}-web"
         source = Profile(namespace="default", job=job, egress=(), allow_from=listed)
@@ -20,7 +20,8 @@ def test_only_a_chaos_preview_is_limited_to_the_jobs_that_it_lists(project):
 
     assert not reaches("chaos-0123abcd")
     assert reaches("chaos-0123abcd", "default/db")
-    assert reaches("login")
+    assert not reaches("login")
+    assert reaches("login", "default/db")
 
 
 @pytest.mark.parametrize(

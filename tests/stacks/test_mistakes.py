@@ -571,14 +571,13 @@ def test_ctrl_c_reports_the_state_that_it_leaves(app, stored, step, line, advice
     assert not app.api.get(f"/v1/job/{app.name}-a")["Stop"]
 
 
-def test_scaling_past_the_limit_on_instance_volumes_warns(app):
+def test_scaling_past_the_limit_on_instance_volumes_fails(app):
     app.define(a={})
     app.up()
     job = app.api.get(f"/v1/job/{app.name}-a")
     job["TaskGroups"][0]["Volumes"] = {"own": {"Type": "host", "Source": "own", "PerAlloc": True}}
-    with mock.patch.object(app.api, "warn") as warn:
+    with pytest.raises(CliError, match="at most 500"):
         add_instance_volumes(app.api, job, "a", 501, print)
-    assert "at most 500" in warn.call_args[0][0]
 
 
 def test_an_edited_job_is_not_reported_as_its_release(app):

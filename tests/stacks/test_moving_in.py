@@ -126,6 +126,23 @@ def test_a_plain_deployment_names_the_hosts_data_and_ports(converted):
     assert "shop-my_db-1 (443)" in ports
 
 
+def test_only_data_that_the_stack_would_lack_needs_a_choice(converted, tmp_path, monkeypatch):
+    (tmp_path / "app.conf").write_text("same")
+    file = ComposeData(kind="file", source="/a/f", digest=hashlib.sha256(b"same").hexdigest())
+    source = host(ROWS, UPLOADS, file, mounts={"/uploads": UPLOADS.source, "/app.conf": "/a/f"})
+    monkeypatch.setattr(moving_in.MovingIn, "_hosts", [source])
+    monkeypatch.setattr(moving_in.MovingIn, "local_volumes", {})
+
+    def check(*mounts, **options):
+        moving = moving_in.MovingIn(None, Sources(paths=[], **options), "shop")
+        moving.check(converted(None, *mounts)[1])
+
+    check("./app.conf:/app.conf", f"{UPLOADS.source}:/uploads", "other:/other")
+    check("rows:/rows", start_empty=True)
+    with pytest.raises(CliError, match=r"(?s)On h1: shop_rows.*-copy-volumes.*-start-empty"):
+        check("rows:/rows")
+
+
 @pytest.mark.parametrize("holders", [[159], [0, 159]])
 def test_a_copy_searches_every_host_of_a_large_cluster(monkeypatch, holders):
     def project_on(_client, node_id, *_, **__):

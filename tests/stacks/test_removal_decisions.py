@@ -157,11 +157,11 @@ def test_only_an_interrupted_deletion_is_resumed(cluster, has_jobs, earlier, is_
     [
         ("a", True, False, True),
         ("a", True, True, False),
-        ("a", False, False, False),
+        ("a", False, False, True),
         ("", True, False, False),
     ],
 )
-def test_an_unsaved_file_is_discarded_only_with_the_volumes(
+def test_unsaved_data_is_discarded_only_when_the_volumes_are_erased(
     cluster, alloc_id, is_file, volumes, stops
 ):
     saved = Discarded("web", "web", "/saved", "", is_file=True)
@@ -172,6 +172,9 @@ def test_an_unsaved_file_is_discarded_only_with_the_volumes(
     else:
         cluster.down(volumes=volumes)
     assert bool(cluster.steps) is not stops
+    if alloc_id:
+        with pytest.raises(CliError, match="No changes were made"):
+            cluster.down(volumes=True, back_up=lambda *_: {})
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from nomadpy.stacks.operations import rollback
 
 
 def plan_with(health):
-    state = mock.Mock(jobs={}, namespace="default")
+    state = mock.Mock(jobs={}, specs=[], namespace="default")
     state.name = "shop"
     history = History([Release(2, 0, DEPLOYED, "", {})], {})
     with mock.patch.multiple(

@@ -44,7 +44,10 @@ def test_a_task_is_up_only_if_its_node_agrees(
     with fake_agent(routes, monkeypatch):
         call, job = Call(Options({}), []), JobText("j", "default", "", {})
         response = JobRegisterResponse(eval_create_index=evaluation_index)
-        assert without_leader._started(_PrintedRollout(call), job, response, to_end=False) == status
+        assert (
+            without_leader._started(_PrintedRollout(call, "none"), job, response, to_end=False)
+            == status
+        )
         call.client.close()
 
 

@@ -81,7 +81,7 @@ def check(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("status", [200, 302, 401, 404, 501])
 def test_a_site_that_responds_has_no_notes(check, status):
-    assert check(status)[2:] == (True, [])
+    assert check(status)[2:] == (True, [], False)
 
 
 @pytest.mark.parametrize(
@@ -101,10 +101,36 @@ def test_a_problem_is_reported_with_its_cause(check, site, reachable, note):
     result = check(**site)
     assert result.reachable is reachable
     assert note in " ".join(result.notes)
+    assert bool(url_checks.server_errors([result])) == ("status" in site)
+
+
+@pytest.mark.parametrize(("statuses", "fails"), [([500], True), ([502, 503, 200], False)])
+def test_a_published_port_fails_only_if_its_server_errors_last(monkeypatch, statuses, fails):
+    remaining = list(statuses)
+
+    class Starting(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(remaining.pop(0) if len(remaining) > 1 else remaining[0])
+            self.end_headers()
+
+        do_HEAD = do_GET  # noqa: N815
+
+    monkeypatch.setattr(url_checks, "poll", lambda *_: range(2))
+    with (
+        http.server.HTTPServer((HERE, 0), Starting) as server,
+        contextlib.closing(Client(Settings(f"http://{HERE}:1"))) as client,
+    ):
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        urls = [("web", f"http://{HERE}:{server.server_port}")]
+        try:
+            checks = url_checks.check_until_started(client, "default", urls)
+        finally:
+            server.shutdown()
+    assert bool(url_checks.server_errors(checks)) == fails
 
 
 def test_a_record_with_a_nodes_own_ipv6_address_is_accepted(check):
-    assert check(dns=[OWN_IPV6, HERE])[2:] == (True, [])
+    assert check(dns=[OWN_IPV6, HERE])[2:] == (True, [], False)
 
 
 def test_the_nodes_ipv6_addresses_come_from_their_interfaces(monkeypatch):

@@ -96,6 +96,18 @@ class WritableCopy:
         self.path.chmod(file.mode & 0o777)
         self._store(Record(self.target, self.size(), self._digest(), file.version))
 
+    def take(self, other: WritableCopy) -> None:
+        """Become a duplicate of a complete copy, including its unsaved writes."""
+        if (record := other.record()) is not None:
+            with other.path.open("rb") as source:
+                self.fill(source, other.read(0))
+            self._store(record)
+
+    def delete(self) -> None:
+        """Delete it, starting with its record."""
+        self._record.unlink(missing_ok=True)
+        self.path.unlink(missing_ok=True)
+
     def mark_saved(self, content: bytes, version: int) -> None:
         """Record what the servers have received."""
         self._store(Record(self.target, len(content), hashlib.sha256(content).hexdigest(), version))

@@ -276,7 +276,12 @@ class ClientParts:
                         TaskApiHook(self._task_sockets),
                         RawSocketsHook(caller, lambda: _proof(agent)),
                         UnsavedDataHook(drivers),
-                        SavedFilesHook(caller, lambda: _proof(agent), memory.report),
+                        SavedFilesHook(
+                            caller,
+                            lambda: _proof(agent),
+                            memory.report,
+                            Path(settings.data_dir, "unsaved-files"),
+                        ),
                         *containers,
                         *([read_only_logs.ReadOnlyLogsHook()] if protects_logs else []),
                         *(

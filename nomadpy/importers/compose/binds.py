@@ -384,7 +384,9 @@ class Bind:
 
     def _as_copy(self, files: list[File]) -> list[File]:
         if files and not self._mount.read_only:
-            self._entry.differs(
+            is_new = self._storage.is_live and not self._running
+            remark = self._entry.blocks if is_new else self._entry.differs
+            remark(
                 "the container gets a copy of the directory, and its changes are not kept; add :ro, "
                 f"or move it to a volume with {self._reseed_hint()}"
             )

@@ -16,6 +16,8 @@ COPY_IN = "nomadpy:copy-in"
 """Takes the destination and the source's base name. Each input message is a `CopiedEntry` as JSON, or part of its data."""
 AS_ROOT = (EXEC_WITH, COPY_OUT, COPY_IN)
 """These are not limited to the task's user, so they also require the permission to change that user."""
+NOT_IN_CONTAINER = "no such file or directory in the container"
+"""What a copy prints for a missing path. Clients of every version match it."""
 MAX_COPY_BYTES = 20 << 30
 MAX_COPY_ENTRIES = 500_000
 

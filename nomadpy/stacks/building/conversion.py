@@ -311,6 +311,7 @@ class ComposeConversion:
         tasks = frozenset(task.name for job in running for _, task in job_tasks(job))
         return dataclasses.replace(
             storage,
+            is_live=True,
             reseed=frozenset(
                 meaning for name in options.reseed for meaning in _interpretations(name)
             ),

@@ -189,6 +189,13 @@ class Pinner:
                 )
                 + "\nTo deploy with the current images, omit -pull."
             )
+        if old and row.max_age_s == 0:
+            raise CliError(
+                one_line(
+                    f"No jobs were changed: cannot check {row.tag} for a new image: {problem}."
+                )
+                + "\nTo deploy with the current image, remove `pull_policy: always` or -resolve-image always."
+            )
         if old:
             self._warn(
                 f'Cannot check {row.tag} for a new image: {problem}. "{row.task}" keeps {old.label}.'

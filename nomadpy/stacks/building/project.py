@@ -153,10 +153,10 @@ def _build_compose(
         try:
             full_stack, _ = conversion.draft(images.collect)
         except CliError as error:
-            inputs.services = sources.services
-            client.warn(
-                f"{error}\nRunning services of other profiles may be cut off from the rest."
-            )
+            raise CliError(
+                f"{error}\nNo changes were made, because the running services of other profiles would be cut off from the rest. "
+                "Fix that error, or remove them with -prune."
+            ) from error
     known = set(conversion.state.record.findings)
     if sources.is_redeployment:
         report = [

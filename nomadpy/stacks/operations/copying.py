@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
 import shutil
 import stat
@@ -21,14 +22,18 @@ from nomadpy.models.allocations.attach import (
     COPY_OUT,
     MAX_COPY_BYTES,
     MAX_COPY_ENTRIES,
+    NOT_IN_CONTAINER,
     CopiedEntry,
 )
 from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.deployed import mounts_of
 from nomadpy.stacks.one_off import Service
 from nomadpy.stacks.operations.services import find_service, running_instances
 
 _REMOTE = re.compile(r"([^./:][^:]*):(.+)", re.DOTALL)
 _CHUNK_BYTES = 32 * 1024
+_MAX_DOWNLOADS = 50
+"""A directory with more entries is saved as a whole."""
 
 
 def require_container(service: Service) -> None:
@@ -63,6 +68,9 @@ def copy_files(
                 archive = stream(client, alloc["ID"], task, [COPY_OUT, remote[2]], warns=True)
                 save_archive(client, archive, name, destination)
             else:
+                path = posixpath.normpath(posixpath.join("/", remote[2], name))
+                if os.path.isdir(source) and _touches_volume(service, path):
+                    _keep_replaced(client, alloc["ID"], task, source, path)
                 messages = _messages(client, source)
                 list(stream(client, alloc["ID"], task, [COPY_IN, remote[2], name], messages))
             client.report(one_line(f"Copied {source} to {destination} ({alloc['Name']})"))
@@ -73,6 +81,38 @@ def copy_files(
             "its host runs an earlier version; run `nomadpy cluster upgrade`" if is_old else error
         )
         raise CliError(one_line(f"Cannot copy {source} to {destination}: {reason}.")) from error
+
+
+def _touches_volume(service: Service, path: str) -> bool:
+    mounts = mounts_of(service.job).get(service.task["Name"], {})
+    return any(
+        posixpath.commonpath([path, target]) in (path, target)
+        for target, backing in mounts.items()
+        if backing.kind == "volume" and not backing.read_only and target.startswith("/")
+    )
+
+
+def _keep_replaced(client: Client, alloc_id: str, task: str, source: str, path: str) -> None:
+    """Download what a directory's entries would overwrite at a container path. Raises CommandError and OSError."""
+    names = sorted(os.listdir(source))
+    wanted = [path] if len(names) > _MAX_DOWNLOADS else [f"{path}/{name}" for name in names]
+    state_dir = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    parent = Path(state_dir, "nomadpy", "replaced")
+    parent.mkdir(parents=True, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(prefix=f"{task}-{alloc_id[:8]}-", dir=parent))
+    for remote in wanted:
+        archive = directory / f"{posixpath.basename(remote) or 'root'}.tar"
+        try:
+            with archive.open("wb") as file:
+                file.writelines(stream(client, alloc_id, task, [COPY_OUT, remote]))
+        except CommandError as error:
+            archive.unlink()
+            if NOT_IN_CONTAINER not in str(error):
+                raise
+    if any(directory.iterdir()):
+        client.report(one_line(f"Saved the files that this replaces at {path} in {directory}"))
+    else:
+        directory.rmdir()
 
 
 def _base_name(path: str) -> str:

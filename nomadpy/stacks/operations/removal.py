@@ -82,7 +82,7 @@ def take_down(
                 if not loss.alloc_id:
                     client.report(one_line(f"{loss.job}: {loss.target} is kept for the next `up`"))
                     continue
-                if loss.is_file and not volumes:
+                if not volumes or back_up:
                     raise CliError(
                         one_line(
                             f"No changes were made: removing {loss.job} {loss}. To keep it, run "

@@ -25,6 +25,7 @@ from nomadpy.models.allocations.attach import (
     COPY_IN,
     MAX_COPY_BYTES,
     MAX_COPY_ENTRIES,
+    NOT_IN_CONTAINER,
     CopiedEntry,
 )
 
@@ -60,7 +61,7 @@ class Copy:
                     await put(ExecOutput(channel="stderr", data=warning.encode()))
         except (DriverError, OSError, ValueError, msgspec.DecodeError) as error:
             is_missing = isinstance(error, EngineError) and error.answer_status == 404
-            problem = "no such file or directory in the container" if is_missing else str(error)
+            problem = NOT_IN_CONTAINER if is_missing else str(error)
             if problem.endswith("resource busy"):
                 problem += "; a mounted file cannot be replaced, so edit it in the project and run `nomadpy up`"
             await put(ExecOutput(channel="stderr", data=problem.encode()))

@@ -1,5 +1,6 @@
 """How a node's hook and the servers keep a written file."""
 
+import shutil
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -33,6 +34,7 @@ class Instance:
             self.caller,
             lambda: NodeProof(node_id=node.id, secret_id=node.node.secret_id),
             self.alerts.append,
+            directory / "unsaved-files",
         )
         task = SimpleNamespace(name="task", driver="docker", config={"writable_copies": ["/f"]})
         subject = Mock(alloc=alloc, task=task, paths=Mock(alloc=f"{self.root}/alloc"))
@@ -98,6 +100,18 @@ async def test_with_older_servers_a_write_is_reported_and_saved_after_the_upgrad
         assert "too old" in written_files(a.root)[0].problem
         a.caller.call = world.call
         assert (await a.start(), await b.start(), written_files(a.root)) == ("kept", "kept", [])
+
+
+async def test_a_file_that_is_too_large_to_save_goes_to_the_nodes_next_allocation(tmp_path):
+    async with running() as world:
+        a, b = await deploy(await world.node(), tmp_path)
+        await a.start()
+        await a.write_and_stop("saved")
+        await a.start()
+        await a.write_and_stop(large := "x" * (MAX_SAVED_BYTES + 1))
+        shutil.rmtree(a.root)
+        assert await b.start() == large
+        assert "exceeds" in written_files(b.root)[0].problem
 
 
 async def test_other_namespaces_and_nodes_cannot_reach_a_file(tmp_path):
