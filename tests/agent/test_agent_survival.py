@@ -24,7 +24,7 @@ from pathlib import Path
 from tests.support.agent.agent_world import SECOND, FakeServers, LoopClock, NoLogs, allocation, task
 import msgspec
 from tests.support.agent.hook_world import CrashingHook
-from nomadpy.agent.agent import Agent
+from nomadpy.agent.agent import Agent, Extensions, Overrides
 from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.hooks.order import HookOrder
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
@@ -61,8 +61,8 @@ async def main():
         AgentConfig(name="n1", data_dir=str(BASE / "data"), alloc_dir=str(BASE / "allocs")),
         caller=servers, drivers={"raw_exec": RawExecDriver(clock, RawExecPolicy(enabled=True))},
         fingerprint=fingerprint, host_stats=host_stats, task_logs=NoLogs(),
-        clock=clock, entropy=SystemEntropy(), credentials=NoCredentials(),
-        more_hooks=HookOrder(tasks=(CrashingHook(BASE, PLAN["dies"]),)),
+        clock=clock, entropy=SystemEntropy(), overrides=Overrides(credentials=NoCredentials()),
+        extensions=Extensions(more_hooks=HookOrder(tasks=(CrashingHook(BASE, PLAN["dies"]),))),
     )
     async def tell():
         while True:

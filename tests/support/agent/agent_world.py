@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.agent import Agent
+from nomadpy.agent.agent import Agent, Extensions, Overrides
 from nomadpy.agent.alloc_dir.task_dir import MemoryDirectories, TaskDirectories
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
@@ -369,14 +369,14 @@ class World:
             task_logs=NoLogs(),
             clock=LoopClock(),
             entropy=SeededEntropy(7),
-            state=self.state,
-            directories=self.directories,
-            credentials=credentials or NoCredentials(),
-            devices=devices,
-            more_hooks=hooks,
-            observers=observers,
-            renderer=DirectRenderer(),
-            connect_vault=connect_vault,
+            extensions=Extensions(devices=devices, more_hooks=hooks, observers=observers),
+            overrides=Overrides(
+                state=self.state,
+                directories=self.directories,
+                credentials=credentials or NoCredentials(),
+                renderer=DirectRenderer(),
+                connect_vault=connect_vault,
+            ),
         )
 
     def running(self, **config: Any) -> RunningAgent:
