@@ -47,7 +47,7 @@ def warnings(task="", config="", group=""):
         ("config", 'command = "a && b"', '"/bin/sh" and args = ["-c", "a && b"]'),
         ("config", 'command = "echo it\'s"', 'args = ["it\'s"]'),
         ("group", "update { min_healthy_time = 10 }", 'write min_healthy_time = "10s"'),
-        ("task", "kill_timeout = 30", 'write kill_timeout = "30s"'),
+        ("task", "shutdown_delay = 30", 'write shutdown_delay = "30s"'),
     ],
 )
 def test_a_job_that_is_accepted_gets_a_warning(block, text, hint):

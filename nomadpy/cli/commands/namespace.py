@@ -110,11 +110,6 @@ def apply(call: Call) -> int:
                 "-quota, -description, and -shared-with cannot be used with a specification file. Set them in the file instead."
             )
         namespace = read_spec(operand, SCHEMA)
-        for block in ("vault", "consul"):
-            if namespace.get(f"{block.title()}Configuration"):
-                warn(
-                    f"The {block} block is stored, but has no effect. To restrict jobs, use an admission policy."
-                )
     else:
         namespace = _known(call.client, operand) or {"Name": operand}
         for flag, name in (("quota", "Quota"), ("description", "Description")):

@@ -92,12 +92,8 @@ def in_service(service: Block, cluster: Cluster) -> Iterator[str]:
 def in_consul_block(holder: Block) -> Iterator[str]:
     """Check a group's or task's `consul` block, whose settings are for Consul Enterprise."""
     block = holder.fields.get("Consul") or {}
-    for name in ("Namespace", "Partition", "Cluster"):
-        if block.get(name) not in (None, "", "default"):
-            yield (
-                f"consul.{name.lower()} has no effect: names and keys resolve in the job's own namespace, "
-                "and in those shared with it; remove the setting"
-            )
+    if block.get("Cluster") not in (None, "", "default"):
+        yield "consul.cluster has no effect: there is only one Consul cluster; remove the setting"
 
 
 def _in_connect(connect: Fields) -> Iterator[str]:

@@ -20,20 +20,14 @@ def _settings(prefix: str, advice: str, **names: str) -> dict[str, Any]:
     return {wire: _Ignored(prefix + name, advice) for wire, name in names.items()}
 
 
-_ADDRESS = "choose the address with host_network in a port of the group"
 _TO_GROUP = "move the network block to the group"
 _NO_ENVOY = "the node's own proxy replaces Envoy; remove it"
-_TASK_PORT = {"HostNetwork": _Ignored("resources.network.port.host_network", _TO_GROUP, "default")}
 _RESOURCES = {
     "DiskMB": _Ignored("resources.disk", "set ephemeral_disk.size in the group"),
     "IOPS": _Ignored("resources.iops", "disk I/O is not reserved; remove it"),
     "Networks": {
-        **_settings("resources.network.", _ADDRESS, Device="device", CIDR="cidr", IP="ip"),
         **_settings("resources.network.", _TO_GROUP, DNS="dns", Hostname="hostname", CNI="cni"),
-        "Mode": _Ignored("resources.network.mode", _TO_GROUP, "host"),
         "MBits": _Ignored("resources.network.mbits", "bandwidth is not reserved; remove it"),
-        "DynamicPorts": _TASK_PORT,
-        "ReservedPorts": _TASK_PORT,
     },
 }
 _SIDECAR = {
@@ -80,7 +74,6 @@ _INGRESS_GATEWAY = {
     "Listeners": {"Protocol": _Ignored("listener.protocol", _GATEWAY_ADVICE, "tcp")},
 }
 _BY_BLOCK: dict[str, dict[str, Any]] = {
-    "group": {"Networks": _settings("network.", _ADDRESS, Device="device", CIDR="cidr", IP="ip")},
     "task": {"Kind": _Ignored("kind", _NO_ENVOY), "Resources": _RESOURCES},
     "template": _settings(
         "", "leases are renewed automatically; remove it", VaultGrace="vault_grace"

@@ -17,11 +17,6 @@ if TYPE_CHECKING:
 
 MAX_FINDINGS = 100
 
-_UNSUPPORTED = {
-    "Schedule": "schedule has no effect, so the task runs all the time; use a periodic job",
-}
-"""Group and task blocks that are stored but ignored."""
-
 _TEXT_HINTS = (*consul.TEXT_HINTS, *nodes.TEXT_HINTS, "vault", "nomad_", "${")
 """A string is checked only if its lowercase form contains one of these. Most strings do not."""
 _TEXT_HINT = re.compile("|".join(map(re.escape, _TEXT_HINTS)))
@@ -124,6 +119,3 @@ def _check_fields(block: Block, cluster: Cluster) -> Iterator[str]:
     yield from consul.in_consul_block(block)
     yield from ignored.in_block(block)
     yield from values.durations(block.fields)
-    for name, message in _UNSUPPORTED.items():
-        if block.fields.get(name) is not None:
-            yield message

@@ -14,7 +14,6 @@ _DURATIONS = {
     "Grace": "grace",
     "HealthyDeadline": "healthy_deadline",
     "Interval": "interval",
-    "KillTimeout": "kill_timeout",
     "LostAfter": "lost_after",
     "MaxDelay": "max_delay",
     "MinHealthyTime": "min_healthy_time",

@@ -1,4 +1,4 @@
-"""Find uses of Vault that will not work: missing blocks, old `policies`, and what the built-in mode cannot serve."""
+"""Find uses of Vault that will not work: missing blocks, and what the built-in mode cannot serve."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ _OWN_ADDRESS = re.compile(r"""\bVAULT_ADDR *= *["']?https?://""")
 _VERSION_1_FIELD = re.compile(r"\.Data\.(?!data\b|metadata\b)\w")
 _NO_BLOCK = "but the task has no vault block; add `vault {}`"
 _MAX_MOUNT_DEPTH = 3
-_MAX_POLICIES = 10
 
 
 class VaultFindings:
@@ -76,19 +75,6 @@ class VaultFindings:
         is_builtin = self._is_builtin(vault)
         if is_builtin and vault.get("Namespace"):
             yield "vault namespace has no effect: built-in secrets are read from the job's own namespace"
-        policies = [str(policy) for policy in vault.get("Policies") or ()][:_MAX_POLICIES]
-        if policies and is_builtin:
-            yield (
-                "vault policies has no effect: ACL policies decide which built-in secrets a job can read; "
-                "grant access with `nomadpy acl policy apply -namespace NAMESPACE -job JOB NEW_POLICY FILE`"
-            )
-        elif policies:
-            role = quoted(vault["Role"]) if vault.get("Role") else "NAME"
-            yield (
-                "vault policies has no effect, because the task gets the policies of its Vault role; "
-                f"create a role in Vault's JWT auth method with token_policies = {quoted(','.join(policies))} and "
-                f"bound_claims for this job's nomad_namespace and nomad_job_id, and set role = {role} instead"
-            )
 
     def _in_secret_block(self, secret: Block) -> Iterator[str]:
         vault, path = self._source_of(secret), secret.text("Path").strip("/")

@@ -1,4 +1,4 @@
-"""Warn about valid groups that would corrupt their data, or never finish an update or a start."""
+"""Recognize a database's files, and warn about valid groups that would never finish an update or a start."""
 
 from __future__ import annotations
 
@@ -46,27 +46,6 @@ def hazard_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
             )
         if task.driver in ("docker", "podman"):
             yield from _moving_tag_warnings(job, group, task)
-
-
-def shared_database_warnings(job: Job, group: TaskGroup) -> Iterator[str]:
-    """Yield a warning for each database directory that two of the group's instances can write to."""
-    if group.count < 2 and not has_canaries(job, group):
-        return
-    constraints = (*(job.constraints or ()), *(group.constraints or ()))
-    if any(rule.operand == "distinct_hosts" for rule in constraints):
-        return
-    for task in group.tasks or ():
-        for mount in task.volume_mounts or ():
-            volume = (group.volumes or {}).get(mount.volume or "")
-            if volume is None or volume.type != "host" or volume.read_only or mount.read_only:
-                continue
-            is_own = volume.per_alloc or volume.sticky
-            is_exclusive = is_own or volume.access_mode == "single-node-single-writer"
-            if not is_exclusive and holds_database(task, mount.destination or ""):
-                yield (
-                    f"two instances can write to the database files in volume {go_quote(volume.source)} at the same "
-                    "time, which corrupts them; run one instance, and update it without canaries or start-first"
-                )
 
 
 def _moving_tag_warnings(job: Job, group: TaskGroup, task: Task) -> Iterator[str]:

@@ -17,6 +17,7 @@ from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors, nested
 from nomadpy.jobspec.validation.group import group_errors, group_warnings
 from nomadpy.jobspec.validation.hazards import hazard_warnings
+from nomadpy.jobspec.validation.ineffective import ineffective_settings
 from nomadpy.jobspec.validation.network_policy import network_policy_errors
 from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
 from nomadpy.jobspec.validation.proxy import proxied_job_errors
@@ -41,6 +42,7 @@ def validate(
     problems = _identity(job)
     problems += _placement(job)
     problems += _groups(job) if check_groups else ()
+    problems += ineffective_settings(job) if check_groups else ()
     problems += proxied_job_errors(job)
     problems += network_policy_errors(job)
     problems += dependency_errors(job)

@@ -77,7 +77,8 @@ class Namespaces:
     async def upsert(self, _: CallContext, request: calls.NamespaceWrite) -> Answer:
         """Create or replace a namespace."""
         namespace = await self._with_kept_fields(request)
-        problems = errors_of(namespace)
+        stored = self._core.snapshot().namespace(namespace.name)
+        problems = errors_of(namespace) + _unenforced(namespace, stored)
         if problems:
             raise ValidationError(
                 f'Invalid namespace "{namespace.name}": {format_errors(problems)}'
@@ -143,6 +144,20 @@ class Namespaces:
             commands.NamespaceDelete(names=[request.id], region=self._core.settings.region),
             request.options,
         )
+
+
+def _unenforced(namespace: Namespace, stored: Namespace | None) -> list[str]:
+    """Reject new restrictions that would not apply. Stored ones must not block other changes."""
+    blocks = {
+        "vault": (namespace.vault_configuration, stored and stored.vault_configuration),
+        "consul": (namespace.consul_configuration, stored and stored.consul_configuration),
+    }
+    return [
+        f"the {name} block is not supported, and would not restrict jobs; remove it, and use an admission policy"
+        for name, (new, old) in blocks.items()
+        if new is not None and new != old
+        if new.allowed is not None or new.denied or new.default not in ("", "default")
+    ]
 
 
 def errors_of(namespace: Namespace) -> list[str]:

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.network.ingress import has_routing_tags
-from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.node_subnets import cluster_network
@@ -17,7 +14,7 @@ def undeclared_ports(
     job: Job, settings: ServerSettings, reads: Reads
 ) -> tuple[list[str], list[str]]:
     """Return errors and warnings."""
-    errors, warnings = [], list(_ineffective_private_ports(job))
+    errors, warnings = [], []
     for group in job.task_groups or ():
         for _, service in service_blocks(group):
             port = service.port_label
@@ -45,22 +42,6 @@ def undeclared_ports(
                     f"{subject}, so it gets no traffic on a node where the agent or another allocation has that port. {fix}"
                 )
     return errors, warnings
-
-
-def _ineffective_private_ports(job: Job) -> Iterator[str]:
-    groups = job.task_groups or ()
-    misplaced = (job.meta, *(task.meta for group in groups for task in group.tasks or ()))
-    if any(PRIVATE_PORTS_KEY in meta for meta in misplaced if meta):
-        yield f"{PRIVATE_PORTS_KEY} closes ports only in a group's meta block. Move it there"
-    for group in groups:
-        labels = (group.meta or {}).get(PRIVATE_PORTS_KEY, "").split()
-        if labels and (
-            unknown := {*labels} - {name for name in _declared(group) if not name.isdigit()}
-        ):
-            yield (
-                f'{PRIVATE_PORTS_KEY} lists {min(unknown)[:60]!r}, which is not a port label of group "{group.name}". '
-                "List the labels of the ports to close, separated by spaces"
-            )
 
 
 def _declared(group: TaskGroup) -> set[str]:
