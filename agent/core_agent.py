@@ -200,7 +200,7 @@ class CoreAgent:
             unhealthy_check=self.services.unhealthy,
             exhausted_check=self.services.exhausted,
             observers=extensions.observers,
-            before_removal=extensions.before_removal,
+            before_removal=partial(self._before_removal, extensions),
             image_archive=points.image_archive,
             registry_login=points.registry_login,
             results=points.results,
@@ -209,6 +209,15 @@ class CoreAgent:
         )
         self._departing = context.departing
         self._init_allocations(context, orphans, task_logs, extensions.retained_logs)
+
+    async def _before_removal(
+        self, extensions: CoreExtensions, alloc: Allocation, since_ns: int
+    ) -> None:
+        if isinstance(self._directories, HostDirectories):
+            for step in self.extension_points.before_removal:
+                await step(alloc, Path(self._directories.root(alloc.id)))
+        if extensions.before_removal is not None:
+            await extensions.before_removal(alloc, since_ns)
 
     def _init_node(
         self,

@@ -7,6 +7,7 @@ feature.py. The daemon connects the features that need the host's network throug
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.hooks.order import FeatureHooks
 from nomadpy.agent.resources.disk_usage import VolumeMeter
 from nomadpy.agent.runner.results import Results
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.nodes.node import Node
@@ -42,6 +44,8 @@ class ExtensionPoints(msgspec.Struct):
     on_close: list[Step] = []
 
     hooks: FeatureHooks = msgspec.field(default_factory=FeatureHooks)
+    before_removal: list[Callable[[Allocation, Path], Coroutine[Any, Any, None]]] = []
+    """Each gets a terminal allocation and its directory on the host, which is about to be removed."""
     endpoints: list[Callable[[Registry], None]] = []
     """Each registers its RPC handlers."""
     node_descriptions: list[Callable[[Node], Node]] = []

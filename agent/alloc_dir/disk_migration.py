@@ -6,6 +6,7 @@ The old node keeps the data until the replacement has started, so an interrupted
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -17,6 +18,7 @@ from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.agent.state.local_state import NodeIdentity
 from nomadpy.agent.task_env import group_of
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import NodeRead
 from nomadpy.models.jobs.job import EphemeralDisk
@@ -34,6 +36,7 @@ _RETRY_S = 2.0
 _FREE_SPACE_SHARE = 0.95
 _BATCH_BYTES = 4 * CHUNK_BYTES
 _MAX_BATCH = 1000
+_SENT = "disk-sent"
 
 
 class DiskGoneError(DefiniteError):
@@ -151,6 +154,19 @@ async def send_disk(stream: Stream, root: str, tasks: list[str]) -> None:
         for chunk in batch:
             await stream.send(chunk)
     await stream.finish()
+    # Without the mark, the disk is only kept for another day.
+    with contextlib.suppress(OSError):
+        await asyncio.to_thread(_mark_sent, Path(root))
+
+
+def _mark_sent(root: Path) -> None:
+    (root / STATE_DIR).mkdir(0o700, exist_ok=True)
+    (root / STATE_DIR / _SENT).touch()
+
+
+def was_sent(root: Path) -> bool:
+    """Return whether another node has fetched the whole disk in this allocation directory. Blocks."""
+    return (root / STATE_DIR / _SENT).exists()
 
 
 async def _receive(stream: Stream, unpacker: Unpacker) -> None:

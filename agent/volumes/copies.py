@@ -1,6 +1,6 @@
 """Keep the data of volumes that the servers no longer assign to this node.
 
-A copy is never offered to jobs, and only an operator deletes it, unless it is that of a deleted or overwritten volume. It has its own ID,
+A copy is never offered to jobs, and only an operator deletes it, unless its reason is one of EXPIRING_REASONS. It has its own ID,
 so that the volume can return to this node.
 """
 

@@ -25,6 +25,8 @@ from nomadpy.agent.volumes.moving.endpoints import serve_moving
 from nomadpy.agent.volumes.replication import Replication
 from nomadpy.config import client_options
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import keeps_disk
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import client
@@ -62,6 +64,7 @@ def register(agent: CoreAgent, csi_mounts: NodeMounts) -> VolumeParts:
         points.tasks_after_registration["volume-backups"] = parts.backups.run
     else:
         points.tasks_after_registration["settings"] = partial(settings.run, parts.backups)
+    points.before_removal.append(partial(_keep_abandoned_disk, volumes))
     points.on_reply.append(lambda reply: settings.on_heartbeat(reply.settings_index))
     points.node_descriptions.append(partial(_describe, agent, volumes))
     points.endpoints.append(partial(_serve, agent, parts))
@@ -106,6 +109,13 @@ def _build(agent: CoreAgent, settings: BackupSettings) -> VolumeParts:
         guard=guard,
     )
     return VolumeParts(volumes, guard, replication, backups)
+
+
+async def _keep_abandoned_disk(volumes: HostVolumes, alloc: Allocation, root: Path) -> None:
+    if keeps_disk(alloc):
+        from nomadpy.agent.volumes.abandoned_disks import set_aside_if_abandoned
+
+        await set_aside_if_abandoned(volumes, alloc, root)
 
 
 def _users(agent: CoreAgent, volume: str) -> list[AllocRunner]:

@@ -50,7 +50,7 @@ async def keeping_files(
         host_path=str(target),
     )
     before = await asyncio.to_thread(_entries, path)
-    await volumes.add_copy(copy, lambda: _preserve(path, target))
+    await volumes.add_copy(copy, lambda: preserve(path, target))
     try:
         yield
     except BaseException:
@@ -64,8 +64,11 @@ def _entries(volume: Path) -> dict[str, int]:
         return {entry.name: entry.inode() for entry in entries}
 
 
-async def _preserve(volume: Path, target: Path) -> None:
-    """Hard links need no space, but would still count against a project quota."""
+async def preserve(volume: Path, target: Path) -> None:
+    """Copy a directory whose files will be deleted, and never written again.
+
+    Hard links need no space, but would still count against a project quota.
+    """
     await asyncio.to_thread(remove_tree, target)
     try:
         has_quota = await asyncio.to_thread(project_of, volume) is not None

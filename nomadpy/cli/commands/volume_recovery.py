@@ -78,7 +78,7 @@ def recover(call: Call) -> int:
 @command(
     "volume copy list [options]",
     "List the copies that nodes have set aside, because their volume was recovered on another node "
-    "(replaced), the servers have no record of it (unregistered), or within the last day, `down -v` deleted it (deleted) or a restore replaced its files (overwritten). Jobs cannot use them.",
+    "(replaced), the servers have no record of it (unregistered), or within the last day, `down -v` deleted it (deleted) or a restore replaced its files (overwritten). An ephemeral disk that no replacement took over is also kept for a day (abandoned). Jobs cannot use them.",
     flags=(JSON, VERBOSE),
     operands=(0, 0),
     examples=("nomadpy volume copy list",),

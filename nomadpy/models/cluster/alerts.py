@@ -43,6 +43,7 @@ KINDS = {
     "memory-pressure": "namespace:read-job",
     "process-limit": "namespace:read-job",
     "disk-saturated": "namespace:read-job",
+    "disk-abandoned": "node:read",
     "file-not-saved": "namespace:read-job",
     "release-failed": "namespace:read-job",
     "release-slow": "namespace:read-job",

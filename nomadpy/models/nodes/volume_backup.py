@@ -23,8 +23,8 @@ RESTIC_ATTRIBUTE = "volume_backups.restic.version"
 DEFAULT_KEEP = 7
 MAX_KEEP = 1000
 MAX_MANUAL = 100
-OVERWRITTEN = "overwritten"
-EXPIRING_REASONS = ("deleted", OVERWRITTEN)
+OVERWRITTEN, ABANDONED = "overwritten", "abandoned"
+EXPIRING_REASONS = ("deleted", OVERWRITTEN, ABANDONED)
 """The reasons of the copies that a node erases after a day."""
 COPY_SOURCE = "copy:"
 """Starts the `backup_id` of a restore from a set-aside copy. A prefix of the copy's ID follows, or nothing for the newest."""
@@ -117,7 +117,8 @@ class VolumeCopy(Wire, frozen=True, kw_only=True):
     """A volume's data that a node set aside at `time`, in Unix nanoseconds.
 
     `reason` is "replaced" if the volume is on another node, "unregistered" if the servers have no record of it, "deleted" if it is kept
-    for a day after its deletion, or "overwritten" if it is kept for a day after a restore replaced it.
+    for a day after its deletion, or "overwritten" if it is kept for a day after a restore replaced it. An "abandoned" copy is
+    an ephemeral disk that no replacement took over, and has its allocation's ID.
     """
 
     id: str

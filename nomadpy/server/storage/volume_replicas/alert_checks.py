@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node, has_left
-from nomadpy.models.nodes.volume_backup import UNAVAILABLE_ATTRIBUTE
+from nomadpy.models.nodes.volume_backup import ABANDONED, UNAVAILABLE_ATTRIBUTE, copies_on
 from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE
 from nomadpy.server.cluster.liveness.restarts import is_restarting
@@ -125,6 +125,20 @@ def volume_events(facts: Facts) -> Results:
                 "Write a dump in a before-backup command, keep volumes on XFS or Btrfs, or use `nomadpy postgres`. "
                 f"Then run {command('volume backup create', volume.namespace, volume.id[:8])}.",
             )
+
+
+def abandoned_disks(facts: Facts) -> Results:
+    """Report each ephemeral disk that a node has set aside, until it expires or is deleted."""
+    for node in facts.state.nodes():
+        for copy in copies_on(node):
+            if copy.reason == ABANDONED:
+                name = f"{copy.namespace}/{copy.name.partition('/')[2]}"
+                yield Condition("disk-abandoned", f"node/{node.name}", object_id=copy.id).problem(
+                    "warning",
+                    f"No replacement took over the ephemeral disk of {name}. Its only copy is erased a day after {timestamp(copy.time)}",
+                    f"Save what you need from {copy.host_path} on {node.name}. Then run `nomadpy volume copy delete {copy.id[:8]}`.",
+                    group=f"abandoned/{node.id}",
+                )
 
 
 def _condition(kind: str, volume: HostVolume) -> Condition:

@@ -16,6 +16,7 @@ def register(server: CoreServer) -> None:
     server.extensions.alert_checks.update(
         {
             alert_checks.directories: schema.NODES,
+            alert_checks.abandoned_disks: schema.NODES,
             alert_checks.replicas: schema.HOST_VOLUMES,
             alert_checks.volume_events: schema.HOST_VOLUMES,
         }
