@@ -136,7 +136,7 @@ class DefaultScheduler(ConfigBlock, frozen=True, kw_only=True):
     """Scheduler settings that apply only when the cluster is bootstrapped."""
 
     scheduler_algorithm: str = "binpack"
-    memory_oversubscription_enabled: bool = False
+    memory_oversubscription_enabled: bool = True
     reject_job_registration: bool = False
     pause_eval_broker: bool = False
     node_limit_for_feasibility_checks: int = 0

@@ -10,8 +10,15 @@ from nomadpy.scheduler.snapshot import Snapshot
 
 
 def effective_config(snapshot: Snapshot, job: Job) -> SchedulerConfiguration:
-    """Return the cluster's settings with the overrides from the job's node pool."""
+    """Return the cluster's settings with the overrides from the job's node pool.
+
+    A team must not use memory that other teams have reserved, unless its node pool allows oversubscription.
+    """
     config = snapshot.scheduler_config()
+    if config.memory_oversubscription_enabled:
+        namespace = snapshot.namespace(job.namespace)
+        if namespace is not None and namespace.team is not None:
+            config = msgspec.structs.replace(config, memory_oversubscription_enabled=False)
     pool = snapshot.node_pool(job.node_pool)
     overrides = pool.scheduler_configuration if pool is not None else None
     if overrides is None:

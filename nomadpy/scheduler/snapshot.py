@@ -191,6 +191,10 @@ class Snapshot(Protocol):
         """The quota that a namespace has."""
         ...
 
+    def namespace(self, name: str) -> Namespace | None:
+        """A namespace by name."""
+        ...
+
     def namespaces_of_quota(self, name: str) -> Iterable[Namespace]:
         """The namespaces that share a quota."""
         ...

@@ -17,6 +17,7 @@ USED_MB_ATTRIBUTE = "unique.host_volume.replicas_mb"
 """The node attribute with the disk space that all of those replicas use."""
 
 DEFAULT_INTERVAL = 300 * SECOND
+DEFAULT_REPLICATION_FORMAT = 16
 MIN_INTERVAL, MAX_INTERVAL = 60 * SECOND, 86400 * SECOND
 FAILOVER_DELAY = 120 * SECOND
 """About how much older a replica gets between its host's failure and a failover."""

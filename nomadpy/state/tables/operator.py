@@ -7,11 +7,14 @@ import msgspec
 from nomadpy.jobspec.bound_volumes import BOUND_VOLUMES_FORMAT
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.nodes.volume_replica import DEFAULT_REPLICATION_FORMAT
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import ClusterMetadata
 from nomadpy.state.tables import host_volumes, unchecked_plugins
+
+_OVERSUBSCRIPTION_FORMAT = 16
 
 
 def set_scheduler_config(tx: Transaction, config: SchedulerConfiguration, cas: int | None) -> bool:
@@ -117,3 +120,15 @@ def raise_log_format(tx: Transaction, version: int) -> None:
     tx.put(schema.CLUSTER, schema.ONLY, msgspec.structs.replace(existing, log_format=version))
     if existing.log_format < BOUND_VOLUMES_FORMAT <= version:
         host_volumes.claim_for_running(tx)
+    if existing.log_format < DEFAULT_REPLICATION_FORMAT <= version:
+        host_volumes.replicate_existing(tx)
+    if existing.log_format < _OVERSUBSCRIPTION_FORMAT <= version:
+        _enable_oversubscription(tx)
+
+
+def _enable_oversubscription(tx: Transaction) -> None:
+    """Apply the new default, unless an operator has changed the scheduler's settings."""
+    config = tx.scheduler_config()
+    if config.create_index and config.create_index == config.modify_index:
+        enabled = msgspec.structs.replace(config, memory_oversubscription_enabled=True)
+        set_scheduler_config(tx, enabled, None)

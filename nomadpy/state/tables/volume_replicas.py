@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_replica import (
+    DEFAULT_REPLICATION_FORMAT,
     REPLICA_FORMAT,
     ReplicationPolicy,
     VolumeReplica,
@@ -52,6 +53,14 @@ def stored_bytes(state: Reads, node: Node, *, excluding: Collection[str] = ()) -
     )
 
 
+def replicate_by_default(tx: Transaction, volume: HostVolume) -> None:
+    """Apply `with_default_replication` to a stored volume, unless it has settings or is being changed."""
+    if volume.replication is None and not (volume.deleting or volume.is_being_replaced):
+        changed = with_default_replication(tx, volume)
+        if changed.is_replicated:
+            tx.put(HOST_VOLUMES, (volume.namespace, volume.id), with_next_epoch(tx, changed))
+
+
 def with_next_epoch(tx: Transaction, volume: HostVolume) -> HostVolume:
     """Return the volume with a higher epoch. Unlike a counter, the log index also rises across a snapshot restore."""
     if tx.log_format() < REPLICA_FORMAT:
@@ -75,6 +84,19 @@ def keeping_replication(volume: HostVolume, existing: HostVolume) -> HostVolume:
         epoch=existing.epoch,
         last_failover=existing.last_failover,
     )
+
+
+def with_default_replication(state: Reads, volume: HostVolume) -> HostVolume:
+    """Turn replication on for a volume without settings.
+
+    Volumes that share a name belong to their nodes, as for a system job, and could not be recovered on each other's.
+    """
+    if state.log_format() < DEFAULT_REPLICATION_FORMAT or not volume.plugin_id:
+        return volume
+    others = state.host_volumes(volume.namespace)
+    if any(other.name == volume.name and other.id != volume.id for other in others):
+        return volume
+    return replace(volume, replication=ReplicationPolicy())
 
 
 def set_policy(tx: Transaction, namespace: str, volume_id: str, policy: ReplicationPolicy) -> None:

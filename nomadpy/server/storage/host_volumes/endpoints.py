@@ -65,6 +65,7 @@ from nomadpy.server.storage.host_volumes.sets import lone_schedule_warning, poli
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import check_quota, in_use, users_of, uses
+from nomadpy.state.tables.volume_replicas import with_default_replication
 
 log = logs.get(__name__)
 
@@ -281,6 +282,8 @@ class HostVolumes:
             volume = msgspec.structs.replace(volume, backup=before.backup)
         check_backup_policy(self._core.snapshot(), volume, before)
         warning = "" if before or registering else _duplicate_warning(self._core.snapshot(), volume)
+        if not (before or registering or volume.replication):
+            volume = with_default_replication(self._core.snapshot(), volume)
         policy = volume.replication
         if policy is None or (before and before.replication == policy):
             policy = None
@@ -544,12 +547,12 @@ def _check_unused(snapshot: Snapshot, before: HostVolume, changed: HostVolume) -
 
 
 def _duplicate_warning(snapshot: Snapshot, volume: HostVolume) -> str:
-    """A job accepts any volume with the name, so its next allocation could start without its data."""
+    """A second volume with the name is often meant as an update of the first."""
     for other in snapshot.host_volumes(volume.namespace):
         if other.name == volume.name and users_of(snapshot, other):
             return (
-                f'a job already uses another volume named "{volume.name}", and can move to this '
-                "one, which lacks its data. If you meant to update that volume, delete this one "
+                f'a job already uses another volume named "{volume.name}", and this one is '
+                "separate. If you meant to update that volume, delete this one "
                 f"and specify the ID {other.id}"
             )
     return ""

@@ -17,7 +17,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import Rank, avoids_nodes, queue_name, rank_of
 from nomadpy.scheduler.placement.feasibility import requirements
-from nomadpy.scheduler.placement.volumes import sticky
+from nomadpy.scheduler.placement.volumes import claims_volumes
 from nomadpy.scheduler.reconcile.reschedule import penalty_nodes
 from nomadpy.scheduler.reconcile.slots import unplaced_retries
 from nomadpy.state.engine.snapshot import Snapshot
@@ -109,7 +109,8 @@ def _comparable_job(evaluation: Evaluation, snapshot: Snapshot) -> Job | None:
     if job is None or job.stop:
         return None
     groups = job.task_groups or []
-    is_special = job.priority != evaluation.priority or any(map(sticky, groups))
+    has_claims = any(claims_volumes(snapshot, job, group) for group in groups)
+    is_special = job.priority != evaluation.priority or has_claims
     return None if is_special else job
 
 
