@@ -14,6 +14,9 @@ inputs:
   ttl:
     description: How long a preview lasts after its last deployment.
     default: 72h
+  allow-outside:
+    description: What a preview may connect to besides its own services, separated by spaces, as for `up -allow-outside`.
+    default: ""
   ssh:
     description: USER@HOST of a server to connect through, if the runner cannot reach the API. The user needs no shell.
     default: ""
@@ -41,6 +44,7 @@ runs:
         NOMADPY_CI_CONTEXT: ${{ inputs.context }}
         NOMADPY_CI_ARGS: ${{ inputs.args }}
         NOMADPY_CI_TTL: ${{ inputs.ttl }}
+        NOMADPY_CI_OUTSIDE: ${{ inputs.allow-outside }}
         NOMADPY_CI_SSH: ${{ inputs.ssh }}
         NOMADPY_CI_SSH_KEY: ${{ inputs.ssh-key }}
         NOMADPY_CI_KNOWN_HOSTS: ${{ inputs.ssh-known-hosts }}
@@ -100,5 +104,9 @@ runs:
           done
           "$nomadpy" down -preview "pr-$NOMADPY_CI_NUMBER" "${selection[@]}"
         else
+          read -ra outside <<< "${NOMADPY_CI_OUTSIDE//$'\n'/ }"
+          for destination in "${outside[@]}"; do
+            args=("-allow-outside=$destination" "${args[@]}")
+          done
           "$nomadpy" up -preview "pr-$NOMADPY_CI_NUMBER" -ttl "$NOMADPY_CI_TTL" "${args[@]}"
         fi

@@ -173,7 +173,8 @@ def up(call: Call) -> int:
     sources = dataclasses.replace(
         sources,
         keep_volumes=options.many("keep-volume"),
-        start_empty=options.on("start-empty") or restores,
+        # A dry run prepares a move: it uploads the images, and names the data to copy.
+        start_empty=options.on("start-empty") or options.on("dry-run") or restores,
     )
     if options.on("dry-run"):
         if restores or options.given.keys() & {"preview", "ttl"}:

@@ -110,7 +110,8 @@ class Laptop:
 
     def attempt(self, command, redirection=""):
         """Run a command as the user, in the project's directory."""
-        as_user = f"{_AS_USER} bash -c {shlex.quote(command)}"
+        # As on a person's terminal, `up` does not wait for the watch of its release.
+        as_user = f"NOMADPY_MONITOR=false {_AS_USER} bash -c {shlex.quote(command)}"
         return self.host.attempt(f"cd {self.project}; {as_user} {redirection}", timeout_s=1800)
 
     def type_in(self, command, *, fails=False):
