@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from nomadpy.importers.compose.variables import UNSET
+from nomadpy.importers.compose.loading.variables import UNSET
 from nomadpy.importers.source import BLOCKER, Field
 
 NOT_TAKEN = "not taken"

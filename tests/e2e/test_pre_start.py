@@ -1,9 +1,9 @@
-"""Compose's `pre_start` steps run once for each version of their service, and never in a rollback."""
+"""Compose's `pre_start` steps run once for each version of their service, and its manual jobs on request."""
 
 import pytest
 
 from tests.support.compose_site import App, compose_site, service
-from tests.support.docker_daemon import import_image
+from tests.support.docker_daemon import IMAGE, import_image
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -30,3 +30,16 @@ def test_steps_run_before_each_new_version_and_a_failure_keeps_the_old_one(tmp_p
         app.cli("stack", "rollback", app.name, "1")
         log = app.sh("web", "cat /data/log /own/file").split()
         assert log == ["migrate-1", "migrate-2", "migrate-3", "1"]
+
+
+def test_a_manual_job_runs_only_on_request(tmp_path):
+    with compose_site() as site:
+        app = App(site, tmp_path / "shop")
+        import_image(site.node_docker.socket)
+        job = {"image": IMAGE, "network_mode": "none", "volumes": ["data:/data"]}
+        job |= {"command": "sh -c 'echo ran >> /data/log'", "triggers": {"manual": True}}
+        app.define({"web": service("data:/data:ro")}, jobs={"report": job}, volumes={"data": {}})
+        app.cli("up")
+        assert app.sh("web", "ls /data") == ""
+        app.cli("run", "report")
+        assert app.sh("web", "cat /data/log") == "ran"

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nomadpy.importers.compose.variables import read_env
+from nomadpy.importers.compose.loading.variables import read_env
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import Imported, imported, sample
 

@@ -681,10 +681,10 @@ def test_scaling_never_gives_a_database_a_second_writer(app):
 
 def test_a_six_field_schedule_is_explained_and_a_new_one_shows_its_runs(app):
     app.define(a={"x-nomadpy-schedule": "0 0 4 * * *"})
-    output = app.up()
-    assert 'write "0 4 * * *"' in " ".join(output.split())
+    assert 'write "0 4 * * *"' in " ".join(app.rejects().split())
+    output = app.up("-accept=x-nomadpy-schedule")
     assert output.count("-04 00:00") == 3
-    assert "next runs" not in app.up()
+    assert "next runs" not in app.up("-accept=x-nomadpy-schedule")
     app.define(a={"x-nomadpy-schedule": {"cron": "0 4 * * 1", "time_zone": "Asia/Tokyo"}})
     assert re.search(r"next runs on (Mon \S+ 04:00,? ){3}\(Asia/Tokyo\)", app.up())
     app.define(a={"x-nomadpy-schedule": "15 30 4 * * *"})
@@ -732,7 +732,9 @@ def test_a_checkout_under_another_name_is_told_to_name_its_stack(app):
 def test_schedules_are_checked_and_previews_do_not_run_them(app):
     schedule = {"x-nomadpy-schedule": {"cron": "0 3 * * *", "time_zone": "Asia/Tokyo"}}
     app.define(a=schedule, b={"x-nomadpy-shedule": "@daily"})
-    assert "the nearest is x-nomadpy-schedule" in " ".join(app.up().split())
+    assert "the nearest is x-nomadpy-schedule" in " ".join(app.rejects().split())
+    app.define(a=schedule, b={})
+    app.up()
     assert re.search(r"a: The next run starts at \S+T18:00:00Z", app.cli("ps"))
     app.up("-preview", "fix")
     jobs = [row["ID"] for row in app.api.get("/v1/jobs") if row["Periodic"]]

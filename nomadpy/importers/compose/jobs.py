@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.importers.compose.derived import is_job
+from nomadpy.importers.compose.loading.derived import is_job
 from nomadpy.importers.compose.runs import DISPATCH, SCHEDULE
 from nomadpy.importers.jobs.stack import NO_MANUAL_RUNS_KEY
 from nomadpy.importers.model import Workload

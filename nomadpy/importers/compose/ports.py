@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from nomadpy.importers.compose.derived import is_job
+from nomadpy.importers.compose.loading.derived import is_job
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.swarm.names import full_names, hostname_of
 from nomadpy.importers.compose.swarm.templates import is_template

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import copy
 
-from nomadpy.importers.compose.merging import HOOKS
+from nomadpy.importers.compose.loading.merging import HOOKS
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.docker import SHELL
 from nomadpy.importers.jobs.stack import MAX_VARIABLE_BYTES

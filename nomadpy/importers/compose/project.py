@@ -9,9 +9,9 @@ import hashlib
 import os.path
 from collections.abc import Sequence
 
-from nomadpy.importers.compose.derived import add_steps, adopt_jobs, check_same_kind
-from nomadpy.importers.compose.merging import TAGS, content_of, drop_reset, merge, normalize
-from nomadpy.importers.compose.variables import has_variables, read_env, substitute
+from nomadpy.importers.compose.loading.derived import add_steps, adopt_jobs, check_same_kind
+from nomadpy.importers.compose.loading.merging import TAGS, content_of, drop_reset, merge, normalize
+from nomadpy.importers.compose.loading.variables import has_variables, read_env, substitute
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
 from nomadpy.importers.service_inputs import Checkout

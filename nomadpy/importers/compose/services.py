@@ -10,19 +10,20 @@ from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
-from nomadpy.importers.compose.derived import is_job
 from nomadpy.importers.compose.extensions import report_unknown_keys
 from nomadpy.importers.compose.gpus import share_gpus
 from nomadpy.importers.compose.harmless import HARMLESS, account_for_harmless
 from nomadpy.importers.compose.images import add_pin, image_of
 from nomadpy.importers.compose.jobs import apply_triggers, declare_trigger
-from nomadpy.importers.compose.merging import HOOKS, PLAIN_NAME
+from nomadpy.importers.compose.loading.derived import is_job
+from nomadpy.importers.compose.loading.merging import HOOKS, PLAIN_NAME
+from nomadpy.importers.compose.loading.quoting import normalize_value, split_command
+from nomadpy.importers.compose.loading.variables import UNSET
 from nomadpy.importers.compose.networks import join_network, stay_outside_network
 from nomadpy.importers.compose.ports import connect, gate_ports
 from nomadpy.importers.compose.pre_start import attach_steps
 from nomadpy.importers.compose.private_values import hide_values
 from nomadpy.importers.compose.project import Project
-from nomadpy.importers.compose.quoting import normalize_value, split_command
 from nomadpy.importers.compose.routes import (
     add_routes,
     expose_services,
@@ -33,7 +34,6 @@ from nomadpy.importers.compose.runs import DISPATCH, SCHEDULE, add_dispatch, add
 from nomadpy.importers.compose.storage import add_storage, inherit_volumes, size_bytes
 from nomadpy.importers.compose.swarm.names import publish_hostname
 from nomadpy.importers.compose.swarm.templates import Templates, require_support
-from nomadpy.importers.compose.variables import UNSET
 from nomadpy.importers.docker import (
     NEEDS_PRIVILEGED,
     grace_period,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.importers.compose.merging import TAGS
+from nomadpy.importers.compose.loading.merging import TAGS
 from nomadpy.importers.compose.project import project_name
 from nomadpy.importers.model import slug
 from nomadpy.local.application import application_files, is_compose

@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.importers.compose.loading.variables import read_env
 from nomadpy.importers.compose.project import ACCEPT
-from nomadpy.importers.compose.variables import read_env
 from nomadpy.importers.inputs import MAX_FILE_BYTES, Inputs, Sandbox
 from nomadpy.importers.report import (
     ACCEPTED,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import NamedTuple
 
-from nomadpy.importers.compose.merging import drop_reset, merge
+from nomadpy.importers.compose.loading.merging import drop_reset, merge
 from nomadpy.importers.model import slug
 from nomadpy.importers.source import Field
 

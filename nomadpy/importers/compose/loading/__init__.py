@@ -1,0 +1,1 @@
+"""Turn the text of Compose files into one document: variables, quoting, merging, and derived services."""
