@@ -173,6 +173,10 @@ def test_the_upgrade_fails_no_request_or_run_and_restarts_no_container(site):
         with previous_cli(site):
             runs.submit()
         before = containers(site)
+        plan = " ".join(site.nomadpy("cluster upgrade -dry-run").split())
+        assert re.search(r"keeps its files when it restarts: [^:]*notes-db", plan)
+        assert "or for `nomadpy node lost`: queued" in plan
+        assert set(versions(site)) == {PREVIOUS_VERSION}
         with site.step("Upgrade"), visits(site) as requests:
             site.nomadpy("cluster upgrade -yes")
         assert not errors(requests)
@@ -186,6 +190,19 @@ def test_the_previous_cli_and_sdk_work_before_and_after_finalization(site):
     with site.step("Finalize"):
         site.nomadpy("cluster finalize")
     use_previous_tools(site, "finalized")
+
+
+def test_the_previous_releases_jobs_get_the_new_defaults(site):
+    assert site.get("/v1/operator/scheduler/configuration")["SchedulerConfig"][
+        "MemoryOversubscriptionEnabled"
+    ]
+    assert "corrupts them" in site.nomadpy("job scale notes-db 2", fails=True)
+    (host,) = site.hosts_of("cache")
+    find = "docker ps -qf 'name=^cache-[0-9a-f-]{36}$'"
+    with site.step("Crash a container from the previous release", outage=True):
+        host.run(f"docker exec $({find}) sh -c 'echo kept >/tmp/file'")
+        host.run(f"kill -9 $(docker inspect -f '{{{{.State.Pid}}}}' $({find}))")
+    assert host.run(f"docker exec $({find}) cat /tmp/file").strip() == "kept"
 
 
 def test_the_next_up_keeps_the_pinned_image_and_replaces_no_container(site):

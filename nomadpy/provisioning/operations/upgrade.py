@@ -13,9 +13,11 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
+from nomadpy.fsm.formats import HIGHEST
 from nomadpy.local.snapshots import save_snapshot
 from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
 from nomadpy.provisioning import inventory
+from nomadpy.provisioning.changed_behavior import describe_changes, running_jobs
 from nomadpy.provisioning.host import packages
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.maintenance import announced_restart
@@ -58,12 +60,13 @@ class Switch(NamedTuple):
 
 
 class UpgradePlan(NamedTuple):
-    """switches: in order, for those of `hosts` that do not run the target yet."""
+    """switches: in order, for those of `hosts` that do not run the target yet. changes: see `describe_changes`."""
 
     target: Target
     hosts: Sequence[HostFacts]
     switches: list[Switch]
     servers: Sequence[ServerStatus]
+    changes: Sequence[str] = ()
 
     def describe(self) -> list[str]:
         """Return the plan's lines."""
@@ -83,10 +86,9 @@ class UpgradePlan(NamedTuple):
             f"  {host.agent.name} ({host.destination}): {running} -> {version}"
             for host, running, _, _ in self.switches
         ]
+        lines += self.changes
         if bundle:
-            lines.append(
-                'A new version can affect running jobs, so first read "Version notes" in docs/guide/upgrade.md'
-            )
+            lines.append("The release notes have the other changes, and their upgrade steps")
         if len(self.servers) < 3:
             lines.append("With fewer than three servers, the API is unavailable while one restarts")
         return lines
@@ -160,7 +162,12 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
         members = inventory.members(self.client)
         hosts = [host.facts for host in self.hosts.open_all(self.options.hosts, members)]
         target = Target(bundle.version, bundle.name) if bundle else Target(self.options.to)
-        return make_plan(target, hosts, members, self._status().servers)
+        status = self._status()
+        plan = make_plan(target, hosts, members, status.servers)
+        # Once the upgrade is finalized, the changes have already taken effect.
+        if bundle and plan.switches and status.upgrade.log_format < HIGHEST:
+            plan = plan._replace(changes=describe_changes(running_jobs(self.client)))
+        return plan
 
     def apply(self, plan: UpgradePlan) -> None:
         """Save a snapshot, prepare every host, and then restart one at a time."""

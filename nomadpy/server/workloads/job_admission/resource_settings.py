@@ -19,11 +19,14 @@ def ignored_memory_max(job: Job, snapshot: Snapshot) -> list[str]:
         f"{group.name}.{task.name}"
         for group in job.task_groups or ()
         for task in group.tasks or ()
-        if _needs_oversubscription(task)
+        if needs_oversubscription(task)
     ]
     if not names or effective_config(snapshot, job).memory_oversubscription_enabled:
         return []
-    if snapshot.scheduler_config().memory_oversubscription_enabled:
+    namespace = snapshot.namespace(job.namespace)
+    if namespace is not None and namespace.team is not None:
+        advice = "A team's tasks cannot use more than they reserve, so raise memory instead"
+    elif snapshot.scheduler_config().memory_oversubscription_enabled:
         advice = f'Node pool "{job.node_pool}" disables it in its scheduler_config'
     else:
         advice = "Run `nomadpy operator scheduler set-config -memory-oversubscription=true`, and then replace its allocations with `nomadpy job restart -reschedule`"
@@ -43,7 +46,7 @@ def ignored_resizing(job: Job) -> list[str]:
     ]
 
 
-def _needs_oversubscription(task: Task) -> bool:
+def needs_oversubscription(task: Task) -> bool:
     """Docker's `memory_hard_limit` always applies, and importers set both."""
     if task.resources is None:
         return False

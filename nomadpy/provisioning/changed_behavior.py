@@ -1,0 +1,113 @@
+"""Name the running jobs that this version treats differently from the previous release."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from nomadpy.api_client.client import Client
+from nomadpy.api_client.routes.jobs import job_document, job_stubs
+from nomadpy.api_client.views import view
+from nomadpy.jobspec.bound_volumes import bound_requests
+from nomadpy.jobspec.children import is_parent
+from nomadpy.jobspec.dependencies import BATCH_TYPES
+from nomadpy.jobspec.migrations import migrations_of
+from nomadpy.jobspec.validation.ineffective import ineffective_settings
+from nomadpy.jobspec.validation.writers import writer_errors
+from nomadpy.models.allocations.interruptions import RECOVER
+from nomadpy.models.allocations.lease import stop_after_s
+from nomadpy.models.allocations.task_failure import TOLERATE_OOM_KEY
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.stack_meta import STACK_KEY, keeps_container_files
+from nomadpy.provisioning.maintenance import job_name
+from nomadpy.runtime.printable import one_line
+from nomadpy.server.workloads.job_admission.resource_settings import needs_oversubscription
+
+_ROUTE_TAGS = ("traefik.", "urlprefix-")
+
+
+def _groups(job: Job) -> list[TaskGroup]:
+    return job.task_groups or []
+
+
+def _limits_runs(job: Job) -> bool:
+    periodic, rules = job.periodic, job.parameterized_job
+    is_limited = (periodic and (periodic.prohibit_overlap or periodic.max_running)) or (
+        rules and rules.max_running
+    )
+    has_no_rules = any(not (group.disconnect or stop_after_s(group)) for group in _groups(job))
+    return job.type == "batch" and bool(is_limited) and has_no_rules
+
+
+def _was_moved_by_drains(job: Job) -> bool:
+    return is_parent(job) and any(group.on_interruption == RECOVER for group in _groups(job))
+
+
+def _keeps_containers(job: Job) -> bool:
+    drivers = (task.driver for group in _groups(job) for task in group.tasks or ())
+    return keeps_container_files(job.meta) and "docker" in drivers
+
+
+def _is_bound_to_volumes(job: Job) -> bool:
+    return any(bound_requests(job, group) for group in _groups(job))
+
+
+def _has_memory_max(job: Job) -> bool:
+    return any(needs_oversubscription(task) for group in _groups(job) for task in group.tasks or ())
+
+
+def _has_routes(job: Job) -> bool:
+    owners = [owner for group in _groups(job) for owner in (group, *(group.tasks or ()))]
+    return any(
+        service.ingress or any(tag.startswith(_ROUTE_TAGS) for tag in service.tags or ())
+        for owner in owners
+        for service in owner.services or ()
+    )
+
+
+CHANGES: dict[str, Callable[[Job], bool]] = {
+    "A container keeps its files when it restarts": _keeps_containers,
+    "It stays with the volumes that it writes to, even if another node has one with the same name": _is_bound_to_volumes,
+    "memory_max takes effect in new allocations outside team namespaces, unless you have changed the scheduler's settings": _has_memory_max,
+    "Browsers get HTTP/1.1 from hosts whose HAProxy is older than 3.0": _has_routes,
+    "Its next change is rejected, because two instances write to a database's files": lambda job: (
+        bool(writer_errors(job, None))
+    ),
+    "Its next submission is rejected for a setting that has no effect; see `nomadpy job validate`": lambda job: (
+        bool(ineffective_settings(job))
+    ),
+    "A rollback or a revert skips the old version of the migration that it waits for": lambda job: (
+        STACK_KEY in (job.meta or ()) and bool(migrations_of(job))
+    ),
+    "A run on a host that stops responding waits for that host, or for `nomadpy node lost`": _limits_runs,
+    "A drain or a reboot lets a run finish": _was_moved_by_drains,
+    "A launch that has not started takes the job's new version": lambda job: (
+        job.periodic is not None
+    ),
+    "A start that fails for a temporary reason is retried": lambda job: job.type in BATCH_TYPES,
+    f"A task fails if one of its processes runs out of memory, unless its meta sets {TOLERATE_OOM_KEY}": (
+        lambda job: job.type in BATCH_TYPES
+    ),
+    "An idempotency token lasts as long as its run's result": lambda job: (
+        job.parameterized_job is not None
+    ),
+}
+"""Each change, and whether it affects a job that the previous release stored."""
+
+
+def running_jobs(client: Client) -> Iterator[Job]:
+    """Yield the jobs of all namespaces that run or can start work. Children behave as their parents do."""
+    for stub in job_stubs(client, "*"):
+        if stub.parent_id or stub.stop or stub.status == "dead":
+            continue
+        if document := job_document(client, stub.id, stub.namespace):
+            yield view(Job, document)
+
+
+def describe_changes(jobs: Iterable[Job]) -> list[str]:
+    """Return a line for each change that affects a job, followed by one with those jobs. Pure."""
+    jobs = list(jobs)
+    lines = []
+    for change, affects in CHANGES.items():
+        if names := sorted(job_name((job.namespace, job.id)) for job in jobs if affects(job)):
+            lines += [f"  {change}:", f"    {one_line(', '.join(names))}"]
+    return ["These jobs will behave differently:", *lines] if lines else []
