@@ -28,8 +28,11 @@ def site(tmp_path_factory):
         site.ledger = ledger
         for gate in ("start", "end"):
             ledger.gates[gate].set()
-        record = f"wget -qO- {ledger.url}/hold/{{}}/$${{NOMAD_JOB_ID##*-}}"
-        bill = f"{record.format('start')} && sleep {WORK_S} && {record.format('end')}"
+        start, end = (
+            f"wget -qO- {ledger.url}/hold/{gate}/$${{NOMAD_JOB_ID##*-}}"
+            for gate in ("start", "end")
+        )
+        bill = f"{start} && sleep {WORK_S} && {end}"
         file = site.project / "compose.yaml"
         project = yaml.safe_load(file.read_text())
         services, web = project["services"], project["services"]["web"]
