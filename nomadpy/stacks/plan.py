@@ -31,6 +31,7 @@ from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.apply import CheckedStack, check_stack
+from nomadpy.stacks.building.seeded_volumes import holds_only_local_files
 from nomadpy.stacks.data_changes import (
     Detached,
     Discarded,
@@ -53,7 +54,6 @@ from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.reporting.schedules import schedule_notes
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
 from nomadpy.stacks.requests import job_versions
-from nomadpy.stacks.seeded_volumes import holds_only_local_files
 from nomadpy.stacks.selection import is_pre_start
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")

@@ -32,6 +32,11 @@ from nomadpy.models.stacks.variables import inputs_path, projects_path, record_p
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import Applied, write_stack
+from nomadpy.stacks.building.seeded_volumes import (
+    copy_backup_schedules,
+    delete_unused_generations,
+    holds_only_local_files,
+)
 from nomadpy.stacks.data_changes import delete_moved_files, detached, remember_mounts
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History
@@ -44,11 +49,6 @@ from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.releases import submission
 from nomadpy.stacks.releases.without_leader import DirectRelease
 from nomadpy.stacks.requests import Row
-from nomadpy.stacks.seeded_volumes import (
-    copy_backup_schedules,
-    delete_unused_generations,
-    holds_only_local_files,
-)
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
 from nomadpy.stacks.stored_inputs import JobInputs, save_inputs, save_project
@@ -66,6 +66,7 @@ class Deployer:
         self._can_record = plan.state.can_record
         self._registered: list[Row] = []
         self._is_overtaken = False
+        self._allows_data_loss = False
         # An unchanged deployment has just read the record, under the lock.
         self._record_is_current = bool(plan.scope.lock) and not plan.changed
         self.release: StackRelease | None = None
@@ -83,6 +84,7 @@ class Deployer:
     def submit(self, *, allow_data_loss: bool = False) -> Applied:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
+        self._allows_data_loss = allow_data_loss
         if self._stack.volumes and not self._state.jobs:
             warn_of_empty_volumes(self._client, self._state)
         prefetch_images(self._client, self.plan)
@@ -164,7 +166,9 @@ class Deployer:
         return ", ".join(
             f'"{name}"'
             for name in sorted(self.plan.superseded)
-            if not holds_only_local_files(self._client, self._state, name)
+            if not (
+                self._allows_data_loss or holds_only_local_files(self._client, self._state, name)
+            )
         )
 
     def _retire_superseded(self) -> None:

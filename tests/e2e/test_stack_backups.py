@@ -39,4 +39,6 @@ def test_up_restores_the_last_backup_of_down_v_or_a_newer_one(tmp_path):
         assert "without the writes after" in app.cli("up", "-restore")
         assert app.sh("db", "cat /data/rows") == "second"
         assert "@yearly" in app.cli("volume", "status", "shop-data")
+        app.cli("up", "-reseed", "shop-data")
+        assert "@yearly" in app.cli("volume", "status", "shop-data--2")
         app.cli("down")

@@ -86,7 +86,7 @@ def test_a_mounted_directory_follows_local_edits_until_a_service_writes_to_it(ap
 
 
 @pytest.mark.long
-def test_a_volume_without_a_baseline_gets_an_edit_and_passes_on_its_backup_schedule(app):
+def test_a_volume_without_a_baseline_gets_an_edit(app):
     app.define({"a": service("./html:/html")})
     app.write("html/deep/page", "one")
     app.cli("up")
@@ -95,17 +95,21 @@ def test_a_volume_without_a_baseline_gets_an_edit_and_passes_on_its_backup_sched
     record = json.loads(items["record"])
     del record["baselines"]
     api.put(path, {"Items": items | {"record": json.dumps(record)}})
-
-    def volume(name):
-        [stub] = (row for row in api.get("/v1/volumes", type="host") if row["Name"] == name)
-        return api.get(f"/v1/volume/host/{stub['ID']}")
-
-    scheduled = volume(f"{app.name}-dir-html") | {"Backup": {"Schedule": "0 3 1 1 *"}}
-    api.put("/v1/volume/host/create", {"Volume": scheduled | {"Allocations": None}})
     app.write("html/deep/page", "two")
     app.cli("up")
     assert app.sh("a", "cat /html/deep/page") == "two"
-    assert volume(f"{app.name}-dir-html--2")["Backup"]["Schedule"] == "0 3 1 1 *"
+
+
+@pytest.mark.long
+def test_only_the_edited_files_of_retained_releases_are_kept(app):
+    app.define({"a": service("./html:/html", scale=0)})
+    for version in range(13):
+        app.write("html/page", str(version))
+        app.cli("up")
+    assert len(app.volumes()) == 10
+    app.cli("stack", "rollback", app.name, "4")
+    app.cli("job", "scale", f"{app.name}-a", "1")
+    assert app.sh("a", "cat /html/page") == "3"
 
 
 @pytest.mark.long
@@ -225,10 +229,12 @@ def test_reseeding_keeps_the_old_volume_and_ro_deploys_local_changes(app):
     assert app.sh("a", script) == "999:998 640\n100000"
     os.utime(app.directory / "large.conf", (1, 1))
     assert f"{app.name}-a: unchanged" in app.cli("up")
+    for flag in ("-reseed", "-keep-volume"):
+        assert f'{flag} "./typo" is n' in app.cli("up", flag, "./typo", status=1)
     app.write("data/file", "two")
-    assert "neither a mounted directory" in app.cli("up", "-reseed", "./typo", status=1)
     assert f'detaches the volume "{app.name}-dir-data"' in app.cli("up", "-reseed", "./data")
     assert app.sh("a", "cat /data/*") == "twotwo"
+    app.sh("a", "touch /data/newer")
     assert "-allow-data-loss" in app.cli("stack", "rollback", app.name, status=1)
     app.cli("stack", "rollback", "-allow-data-loss", app.name)
     app.cli("down")

@@ -413,6 +413,33 @@ def test_a_rollback_does_not_restore_a_service_whose_dependency_is_gone(app):
     assert f"it depends on {app.name}-db, which has been removed" in printed
 
 
+def test_no_way_back_runs_an_old_migration_without_a_request(app):
+    migration = f"{app.name}-migrate"
+
+    def deploy(version):
+        waits = {"migrate": {"condition": "service_completed_successfully"}}
+        app.define(
+            migrate={"restart": "no", "environment": {"V": version}}, a={"depends_on": waits}
+        )
+        app.up()
+
+    def registered():
+        [group] = app.api.get(f"/v1/job/{migration}")["TaskGroups"]
+        return group["Tasks"][0]["Env"]["V"], group["Count"]
+
+    deploy("1")
+    deploy("2")
+    assert "-run-migrations" in app.cli("stack", "rollback", "-detach", app.name, "1")
+    assert registered() == ("1", 0)
+    app.cli("stack", "rollback", "-detach", "-run-migrations", app.name, "1")
+    assert registered() == ("1", 1)
+    for command in (("revert", "-detach", migration, "0"), ("rollback", "-detach", migration)):
+        deploy("2")
+        assert registered() == ("2", 1)
+        assert "is a migration" in app.cli("job", *command)
+        assert registered() == ("1", 0)
+
+
 def test_down_warns_about_a_misspelled_name(app):
     assert "Check its name" in app.cli("down", "-v", "-name", "shpo")
 
@@ -461,16 +488,15 @@ def test_a_job_that_changed_during_the_build_is_read_again(app, api):
 
 
 @pytest.mark.parametrize("deploy", [{"replicas": 2}, {"update_config": {"order": "start-first"}}])
-def test_two_instances_never_start_on_one_database_without_consent(app, deploy):
+def test_two_instances_never_start_on_one_database(app, deploy):
     volumes, service = app.volumes("data"), {"volumes": ["data:/var/lib/mysql"]}
     app.define(volumes, a=service)
     app.up()
     app.define(volumes, a=service | {"deploy": deploy})
-    error = app.rejects()
-    assert f'volume "{app.name}-data"' in error
-    assert "-allow-data-loss" in error
-    app.up("-allow-data-loss")
-    assert "unchanged" in app.up()
+    for flags in ((), ("-allow-data-loss",)):
+        error = app.cli("up", "-detach", *flags, status=1)
+        assert f'volume "{app.name}-data"' in error
+        assert "No changes were made" in error
 
 
 def test_a_reboot_plan_knows_which_services_need_the_database(app, api):
@@ -736,7 +762,7 @@ def test_schedules_are_checked_and_previews_do_not_run_them(app):
     app.define(a=schedule, b={})
     app.up()
     assert re.search(r"a: The next run starts at \S+T18:00:00Z", app.cli("ps"))
-    app.up("-preview", "fix")
+    app.up("-preview", "fix", "-allow-outside", "network")
     jobs = [row["ID"] for row in app.api.get("/v1/jobs") if row["Periodic"]]
     assert {app.api.get(f"/v1/job/{job}")["Periodic"]["Enabled"] for job in jobs} == {True, False}
     app.define(a=schedule, b={"depends_on": ["a"]})

@@ -11,7 +11,7 @@ import stat
 from collections.abc import Callable, Iterator
 
 from nomadpy.models.nodes.volume_contents import DIGEST_TIMEOUT_S, DigestRequest, VolumeDigest
-from nomadpy.runtime.tree_digest import TreeDigest
+from nomadpy.runtime.archives.tree_digest import TreeDigest
 
 _MAX_DEPTH = 100
 _NO_FOLLOW = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY

@@ -23,6 +23,7 @@ from nomadpy.cli.progress.stacks import (
     job_follower,
     show_stack_protection,
     showing_health,
+    working_urls,
 )
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
@@ -33,6 +34,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.release import StackRelease
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
+from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
 from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.directory import current_stack
@@ -66,6 +68,10 @@ CLUSTER_NETWORK = Flag(
 ALLOW_DATA_LOSS = Flag(
     "allow-data-loss",
     "Proceed even if the plan detaches or deletes data that you did not ask it to.",
+)
+IGNORE_REQUESTS = Flag(
+    "ignore-requests",
+    "Keep the release even if its pages return errors, as a maintenance page does, or it crashes later.",
 )
 PULL = Flag(
     "pull",
@@ -101,6 +107,7 @@ APPLYING = (
         "name",
     ),
     Flag("ignore-mount-options", "Like -accept, for every unsupported option of a mount."),
+    IGNORE_REQUESTS,
     ALLOW_DATA_LOSS,
     STRICT,
     *LOCKING,
@@ -354,7 +361,10 @@ def apply(
         lock.acquire(namespaces[0], stack.name)
     if len(namespaces) == 1:
         state = read_stack(call.client, namespaces[0], stack.name)
-        plan = plan_stack(call.client, state, stack, Scope(call.options.on("prune"), lock=lock))
+        scope = Scope(
+            call.options.on("prune"), lock=lock, ignore_requests=call.options.on("ignore-requests")
+        )
+        plan = plan_stack(call.client, state, stack, scope)
         plan.verify(call.client.settings, allow_data_loss=call.options.on("allow-data-loss"))
         for job in stack.jobs:
             for note in image_notes(view(Job, state.jobs.get(job.id, {})), view(Job, job.job)):
@@ -378,6 +388,8 @@ def apply(
             status = follow_stack(call, followed)
     if release is not None:
         status = conclude(call, release, status)
+        if followed and not (status or release.plan.scope.ignore_requests):
+            working_urls(call, release.plan, addresses_of(call.client, stack))
     for namespace in namespaces:
         hint = format_command(call.client.settings, "stack ps", [stack.name], namespace=namespace)
         say(f"To list the stack's instances, run: {hint}")

@@ -8,6 +8,7 @@ import sys
 from nomadpy.cli.commands.importing import (
     ALLOW_DATA_LOSS,
     APPLYING,
+    IGNORE_REQUESTS,
     LOCKING,
     PULL,
     deploy_lock,
@@ -49,10 +50,6 @@ _MONITOR = Flag(
     "Wait for all three minutes in which crashes and failing requests revert the release, and fail if they do. Without "
     "a terminal, the default is to wait for 30 seconds, and for the rest if a service is in trouble. -monitor=false does not "
     "wait. Defaults to NOMADPY_MONITOR.",
-)
-_IGNORE_REQUESTS = Flag(
-    "ignore-requests",
-    "Keep the release even if its pages return errors, as a maintenance page does, or it crashes later.",
 )
 _SELECTION_FLAGS = (
     many(
@@ -117,7 +114,6 @@ _SELECTION_FLAGS = (
             "Replace the containers of the named services, or of all, even if nothing has changed. Volumes and image pins are kept.",
         ),
         _MONITOR,
-        _IGNORE_REQUESTS,
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -208,7 +204,7 @@ def up(call: Call) -> int:
         Flag("dry-run", "Print the plan and exit."),
         DETACH,
         _MONITOR,
-        _IGNORE_REQUESTS,
+        IGNORE_REQUESTS,
         ALLOW_DATA_LOSS,
         *LOCKING,
         VERBOSE,

@@ -155,7 +155,7 @@ def show_dry_run(call: Call, plan: StackPlan) -> int:
 def show_success(call: Call, plan: StackPlan) -> None:
     """Print a deployed stack's URLs and what its data survives. Raises CliError if a URL keeps returning server errors."""
     urls = addresses_of(call.client, plan.checked.stack)
-    checks = _working_urls(call, plan, urls) if urls and not call.options.on("detach") else []
+    checks = [] if call.options.on("detach") else working_urls(call, plan, urls)
     name, is_on_screen = plan.checked.stack.name, _screen(call) is not None
     is_brief = not (call.options.on("verbose") or plan.changes_jobs)
     result = f'Stack "{name}" is {"submitted" if call.options.on("detach") else "up"}.'
@@ -169,7 +169,10 @@ def show_success(call: Call, plan: StackPlan) -> None:
     show_protection(call, plan, is_brief=is_brief)
 
 
-def _working_urls(call: Call, plan: StackPlan, urls: list[tuple[str, str]]) -> list[UrlCheck]:
+def working_urls(call: Call, plan: StackPlan, urls: list[tuple[str, str]]) -> list[UrlCheck]:
+    """Check a deployed stack's URLs. Raises CliError if one keeps returning server errors that are not intended."""
+    if not urls:
+        return []
     from nomadpy.stacks.reporting.url_checks import check_until_started, check_urls, server_errors
 
     show_step(call, "Checking the URLs")

@@ -33,7 +33,7 @@ from nomadpy.importers.stack_storage import (
 )
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.allocations.written_file import MAX_SAVED_BYTES
-from nomadpy.runtime.tree_digest import EMPTY_CONTENTS
+from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES"]
 

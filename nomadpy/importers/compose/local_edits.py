@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from nomadpy.importers.stack_storage import KEPT, Tree, is_copy
 from nomadpy.models.nodes.volume_contents import VolumeDigest
-from nomadpy.runtime.tree_digest import EMPTY_CONTENTS, file_bytes_of
+from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS, file_bytes_of
 
 
 class Verdict(NamedTuple):

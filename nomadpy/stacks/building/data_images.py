@@ -24,8 +24,8 @@ from nomadpy.models.allocations.written_file import (
     WrittenFile,
 )
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
+from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS, TreeDigest
 from nomadpy.runtime.printable import one_line, size
-from nomadpy.runtime.tree_digest import EMPTY_CONTENTS, TreeDigest
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace
 

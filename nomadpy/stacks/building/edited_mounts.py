@@ -14,10 +14,10 @@ from nomadpy.models.images import PREFIX
 from nomadpy.models.nodes.volume_contents import VolumeDigest
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.building.data_images import DataImages
+from nomadpy.stacks.building.seeded_volumes import read_volume
 from nomadpy.stacks.deployed import StackState, volume_sources
 from nomadpy.stacks.jobs import task_names
 from nomadpy.stacks.release_files import uploaded_files
-from nomadpy.stacks.seeded_volumes import read_volume
 
 
 class MountComparer:

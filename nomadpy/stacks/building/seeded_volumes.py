@@ -16,7 +16,7 @@ from nomadpy.importers.compose.local_edits import is_unwritten, known_baseline
 from nomadpy.importers.stack_storage import KEPT, StackStorage, base_name, is_copy
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.volume_contents import VolumeDigest
-from nomadpy.runtime.tree_digest import file_bytes_of
+from nomadpy.runtime.archives.tree_digest import file_bytes_of
 from nomadpy.stacks.deployed import StackState, mounts_of, read_stack, volume_sources
 from nomadpy.stacks.requests import host_volumes, job_versions
 
@@ -75,7 +75,7 @@ def copy_backup_schedules(client: Client, state: StackState, storage: StackStora
         if old and old.get("Backup"):
             scope, doing = {"namespace": namespace}, f'copying the schedule of "{stub.name}"'
             new = client.get(f"/v1/volume/host/{new_id}", scope, doing=doing)
-            new |= {"Allocations": None, "Backup": old["Backup"]}
+            new |= {"Allocations": None, "HostPath": "", "Backup": old["Backup"]}
             client.put("/v1/volume/host/create", {"Volume": new}, scope, doing=doing)
 
 
