@@ -178,7 +178,7 @@ def test_the_scheduler_configuration_changes_only_with_its_own_flag(
     words = [*source(old, "memory"), "-only=scheduler-config,namespace,job", "-stopped"]
     path = "/v1/operator/scheduler/configuration"
     config = old.any_api.get(path)["SchedulerConfig"]
-    old.any_api.put(path, config | {"MemoryOversubscriptionEnabled": True})
+    new.any_api.put(path, config | {"MemoryOversubscriptionEnabled": False})
     task = SLEEP | {"Resources": {"CPU": 20, "MemoryMB": 32, "MemoryMaxMB": 256}}
     old.any_api.put("/v1/jobs", {"Job": job("cache", group(task, count=0))}, namespace="memory")
     old.any_api.put(path, old.any_api.get(path)["SchedulerConfig"] | {"PauseEvalBroker": True})

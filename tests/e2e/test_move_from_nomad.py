@@ -332,6 +332,7 @@ def test_a_singleton_that_fails_here_starts_again_in_the_source(site):
 def test_a_job_that_needs_memory_max_moves_only_with_the_scheduler_configuration(site):
     config = site.old.get(SCHEDULER)["SchedulerConfig"]
     site.old.put(SCHEDULER, config | {"MemoryOversubscriptionEnabled": True})
+    site.new.put(SCHEDULER, config | {"MemoryOversubscriptionEnabled": False})
     resources = {"CPU": 20, "MemoryMB": 32, "MemoryMaxMB": 256}
     update = {"MinHealthyTime": SECOND}
     site.submit("cache", "exec sleep 600", group={"Update": update}, task={"Resources": resources})

@@ -38,7 +38,6 @@ SETTINGS = {
     "server.job_max_priority": 150,
     "server.job_max_count": 10,
     f"{SCHEDULER}.scheduler_algorithm": "spread",
-    f"{SCHEDULER}.memory_oversubscription_enabled": True,
     f"{SCHEDULER}.preemption_config.service_scheduler_enabled": True,
     f"{SCHEDULER}.preemption_config.batch_scheduler_enabled": True,
     f"{SCHEDULER}.preemption_config.sysbatch_scheduler_enabled": True,
@@ -173,7 +172,14 @@ def test_the_spread_algorithm_gives_an_empty_node_a_high_score(agent):
         assert alloc["Metrics"]["ScoreMetaData"][0]["Scores"]["binpack"] > 0.9
 
 
-def test_with_oversubscription_a_task_gets_its_memory_max(agent):
+def test_without_oversubscription_a_task_does_not_get_its_memory_max(tmp_path):
+    with real_agent(tmp_path, {f"{SCHEDULER}.memory_oversubscription_enabled": False}) as agent:
+        assert "memory_max" in agent.plan(BURSTING)["Warnings"]
+        with agent.running(BURSTING) as alloc:
+            assert not alloc["AllocatedResources"]["Tasks"]["task"]["Memory"].get("MemoryMaxMB")
+
+
+def test_a_task_gets_its_memory_max_by_default(agent):
     assert "memory_max" not in agent.plan(BURSTING)["Warnings"]
     with agent.running(BURSTING) as alloc:
         assert alloc["AllocatedResources"]["Tasks"]["task"]["Memory"]["MemoryMaxMB"] == 256

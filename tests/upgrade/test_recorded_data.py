@@ -160,6 +160,10 @@ def test_data_directory_loads_without_loss(stored: Path) -> None:
         assert [n["ID"] for n in api.get("/v1/nodes")] == [node]
         check_soon(recorded, api)
         assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
+    if scheduler := recorded.get("/v1/operator/scheduler/configuration"):
+        # Finalization applies the new default.
+        del scheduler["Index"]
+        scheduler["SchedulerConfig"]["MemoryOversubscriptionEnabled"] = True
     # Repeat with the data that this version wrote.
     with running(stored / "data", token=token_of(recorded)) as api:
         check_soon(recorded, api)

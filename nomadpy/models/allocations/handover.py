@@ -13,6 +13,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, stopping, terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import find_group
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
 from nomadpy.models.nodes.node import Node
 
 NOT_NEEDED = "alloc not needed due to job update"
@@ -39,9 +40,12 @@ def keeps_disk(alloc: Allocation) -> bool:
 
 
 def has_local_data(alloc: Allocation) -> bool:
-    """Whether it writes to a host volume, or has a sticky disk that would not follow it to another node."""
+    """Whether it writes to a host volume, or has a sticky disk or data in a container that would not follow it to another node."""
     if (group := find_group(alloc.job, alloc.task_group)) is None:
         return False
+    events = (event for state in (alloc.task_states or {}).values() for event in state.events or ())
+    if any(event.type == UNSAVED_DATA_EVENT for event in events):
+        return True
     disk, volumes = group.ephemeral_disk, (group.volumes or {}).values()
     is_sticky = disk is not None and disk.sticky and not disk.migrate
     return is_sticky or any(volume.type != "csi" and not volume.read_only for volume in volumes)

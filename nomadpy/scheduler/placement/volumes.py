@@ -31,6 +31,7 @@ from nomadpy.models.allocations.terminal_status import (
     terminal,
 )
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest, find_group
+from nomadpy.models.jobs.stack_meta import OTHER_COMMAND_KEY
 from nomadpy.models.nodes.host_volume import (
     MULTI_WRITER,
     READER_ONLY,
@@ -389,7 +390,7 @@ def _rival_databases(
         return set()
     if other.job_id == job.id:
         their_group = find_group(job, other.task_group) if other.task_group != group.name else None
-    elif "batch" in (job.type, theirs.type):
+    elif "batch" in (job.type, theirs.type) and not _are_runs_of_one_job(job, theirs):
         return set()
     else:
         their_group = find_group(theirs, other.task_group)
@@ -399,6 +400,11 @@ def _rival_databases(
         if their_group and source_of(request, index_of(other.name)) == source
         for database in _databases(their_group, request)
     }
+
+
+def _are_runs_of_one_job(job: Job, other: Job) -> bool:
+    is_other_command = any(OTHER_COMMAND_KEY in (run.meta or {}) for run in (job, other))
+    return bool(job.parent_id) and job.parent_id == other.parent_id and not is_other_command
 
 
 def _offers(volume: HostVolume, access: str, attachment: str) -> bool:

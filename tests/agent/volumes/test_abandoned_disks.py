@@ -1,4 +1,4 @@
-"""The only copy of a sticky ephemeral disk outlives its allocation by a day."""
+"""The only copy of a sticky ephemeral disk outlives its allocation by a day, and data in a container is not left behind."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from nomadpy.agent.alloc_dir.disk_migration import send_disk
 from nomadpy.agent.volumes import copies
 from nomadpy.agent.volumes.abandoned_disks import set_aside_if_abandoned
-from nomadpy.models.allocations.handover import NOT_NEEDED
+from nomadpy.models.allocations.allocation import TaskEvent, TaskState
+from nomadpy.models.allocations.handover import NOT_NEEDED, stays_for_reboot
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
 from nomadpy.models.nodes.node import Node as NodeRecord
 from nomadpy.models.nodes.volume_backup import copies_on
 from nomadpy.server.storage.volume_replicas.alert_checks import abandoned_disks
@@ -56,3 +58,9 @@ async def test_a_disk_that_was_migrated_or_given_up_is_not_kept(tmp_path, root, 
     async with Node(tmp_path).agent() as volumes:
         await set_aside_if_abandoned(volumes, alloc, root)
         assert not copies_on(NodeRecord(attributes=volumes.attributes()))
+
+
+@pytest.mark.parametrize(("event", "stays"), [(UNSAVED_DATA_EVENT, True), ("Started", False)])
+def test_a_container_with_data_outside_its_mounts_stays_for_a_reboot(event, stays):
+    states = {"web": TaskState(events=[TaskEvent(type=event)])}
+    assert stays_for_reboot(replace(allocation(task("web")), task_states=states)) == stays

@@ -190,13 +190,3 @@ def test_port_and_host_name_rules_are_sent_and_shown(tmp_path, monkeypatch, caps
         _, out, _ = run(capsys, "namespace", "status", "a")
     assert body == {"Name": "a", **rules}
     assert "Ports Allowed = 443, 8000-8999 Host Names Allowed = <none>" in " ".join(out.split())
-
-
-@pytest.mark.parametrize("block", ["vault", "consul"])
-def test_a_block_without_effect_is_stored_with_a_warning(block, tmp_path, monkeypatch, capsys):
-    spec = f'name = "a"\n{block} {{\n denied = ["prod"]\n}}\n'
-    with fake_agent({"PUT /v1/namespace": (200, "")}, monkeypatch) as agent:
-        status, _, err = run(capsys, "namespace", "apply", write_file(tmp_path, spec))
-        ((_, body),) = agent.requests_to("PUT /v1/namespace")
-    assert (status, body[f"{block.title()}Configuration"]) == (0, {"Denied": ["prod"]})
-    assert f"The {block} block is stored, but has no effect" in err

@@ -110,3 +110,14 @@ def test_another_job_does_not_start_a_second_server_on_a_database(image, expecte
     world.deploy(database("first", "postgres:17"))
     world.deploy(second)
     assert homes(world, second) == expected
+
+
+def test_two_runs_of_a_job_do_not_open_a_database_together():
+    world = upgraded(world_of("n1"))
+    runs = [
+        replace(database(f"load/dispatch-{number}", "postgres:17"), type="batch", parent_id="load")
+        for number in (1, 2)
+    ]
+    for run in runs:
+        world.deploy(run)
+    assert [homes(world, run) for run in runs] == [["n1"], []]

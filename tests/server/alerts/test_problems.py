@@ -575,6 +575,7 @@ async def test_metrics_report_alerts_nodes_and_volumes():
             "host_volume_used_bytes": 96 << 20,
             "host_volume_limit_bytes": 100 << 20,
             "host_volume_backup_age_seconds": 70,
+            "host_volume_replica_age_seconds": 70,
         }
         gauges.clear()
         assert "volume" not in registry.prometheus_text()

@@ -10,6 +10,7 @@ import msgspec
 
 from nomadpy.jobspec.data_mounts import detached_mounts
 from nomadpy.jobspec.multiregion import given_back
+from nomadpy.jobspec.validation.writers import writer_errors
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
@@ -68,6 +69,10 @@ def rollback(
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as it would read the same template "
             "inputs; correct the variable, then run the job again"
+        )
+    if second_writers := writer_errors(_scaled_as(stable, current), current):
+        return Rollback(
+            f"{reason} - not rolling back to stable job version {stable.version} as in {second_writers[0]}"
         )
     if clashes := enforced_conflicts(snapshot, stable):
         # The state machine would reject the rollback, and the deployment would never end.

@@ -158,3 +158,12 @@ async def test_invalid_namespace_is_rejected_with_a_reason(
             await make(world, **fields)
         assert message in caught.value.message
         assert caught.value.status == 500
+
+
+@pytest.mark.parametrize("block", ["vault", "consul"])
+async def test_a_restriction_that_would_not_apply_is_rejected(block: str) -> None:
+    async with running() as world:
+        with pytest.raises(ValidationError, match=f"the {block} block is not supported"):
+            await make(world, **{f"{block}_configuration": Places(denied=["prod"])})
+        await make(world, **{f"{block}_configuration": Places(default="default")})
+        assert world.state.namespace("team") is not None

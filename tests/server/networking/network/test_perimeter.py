@@ -20,7 +20,7 @@ from nomadpy.models.network import perimeter
 from nomadpy.models.network.exposure import HostPorts, HostSocket
 from nomadpy.models.network.perimeter import ACCESS_RULES, BY_SETTING, UNPUBLISHED
 from nomadpy.rpc.methods import cluster_settings, network_policy
-from nomadpy.runtime.errors import UnreachableError
+from nomadpy.runtime.errors import UnreachableError, ValidationError
 from nomadpy.server.networking.network.open_ports import OpenPorts
 from tests.support.server.server_world import job, running
 
@@ -216,12 +216,11 @@ async def test_a_static_port_that_bypasses_access_rules_gets_a_warning(tmp_path)
         assert "bypasses" in row.warning
 
 
-async def test_a_private_port_that_would_stay_open_gets_a_warning():
+async def test_a_private_port_that_would_stay_open_is_rejected():
     async with running() as world:
         meta = {"nomadpy_private_ports": "htpp"}
-        reply = await world.register(job(Meta=meta, group={"Networks": DYNAMIC, "Meta": meta}))
-        assert "not a port label" in reply["Warnings"]
-        assert "only in a group's meta" in reply["Warnings"]
+        with pytest.raises(ValidationError, match=r"(?s)only in a group's meta.*not a port label"):
+            await world.register(job(Meta=meta, group={"Networks": DYNAMIC, "Meta": meta}))
 
 
 def test_any_accepted_setting_yields_only_networks():

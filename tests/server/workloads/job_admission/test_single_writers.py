@@ -3,8 +3,10 @@
 import pytest
 
 from nomadpy.models import calls
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import NomadError
+from nomadpy.server.workloads.deployments import rollback
 from nomadpy.server.workloads.job_admission import single_writers
 from tests.support.server.server_world import body, job, running
 
@@ -65,3 +67,17 @@ async def test_scaling_a_service_with_an_unshared_volume_needs_confirmation():
             await scale(world, 2)
         await scale(world, 2, share_volumes=True)
         assert count_of(world) == 2
+
+
+async def test_a_failed_deployment_does_not_roll_back_to_two_writers(monkeypatch):
+    async with running() as world:
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(single_writers, "writer_errors", lambda *_: [])
+            await world.register(database(2))
+        stable = world.state.job("default", "web")
+        monkeypatch.setattr(rollback, "last_stable", lambda *_: stable)
+        await world.register(database(1))
+        deployment = Deployment(
+            namespace="default", job_id="web", job_version=1, job_create_index=stable.create_index
+        )
+        assert CORRUPTS in str(rollback.rollback(world.state, deployment, "Failed"))
