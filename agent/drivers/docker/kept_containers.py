@@ -144,8 +144,8 @@ def successor_request(
     """
     keys = _IMAGE_DEFAULTS if body.get("Entrypoint") else (*_IMAGE_DEFAULTS, "Entrypoint", "Cmd")
     request = {key: base[key] for key in keys if base.get(key)} | body | {"Image": image}
-    for key in ("Labels", "ExposedPorts"):
-        request[key] = (base.get(key) or {}) | body.get(key, {})
+    # The image's exposed ports are left out, because Docker rejects them in a request that joins another container's network.
+    request["Labels"] = (base.get("Labels") or {}) | body["Labels"]
     request.setdefault("User", "0" if kept["Config"].get("User") else "")
     # A name without a value removes the variable.
     stale = [entry.partition("=")[0] for entry in kept["Config"].get("Env") or ()]

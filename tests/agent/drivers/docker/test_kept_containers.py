@@ -118,3 +118,23 @@ async def test_the_same_container_joins_the_new_network_namespace_of_a_reboot(dr
     assert (len(containers), log_text(tmp_path)) == (1, expected)
     await driver.discard_files(task.id, task.paths)
     await driver.close()
+
+
+async def test_an_image_with_exposed_ports_keeps_its_files_in_another_containers_network(
+    driver, docker_host, tmp_path
+):
+    def docker(*words):
+        command = ["docker", "-H", docker_host, *words]
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+
+    owner = docker("run", "-d", "--network=none", IMAGE, "sleep", "300")
+    docker("commit", "-c", "EXPOSE 80", owner, "exposed:local")
+    config = {"image": "exposed:local", "network_mode": f"container:{owner}"}
+    task = make_task(tmp_path, APPEND, keeps_files=True, more=config)
+    for attempt, secret in enumerate("ab", 1):
+        await run(driver, task, attempt, env={"SECRET": secret})
+    assert log_text(tmp_path) == "+ a\n++ b\n"
+    await driver.discard_files(task.id, task.paths)
+    await driver.close()
+    docker("rm", "-f", owner)
+    docker("rmi", "exposed:local")
