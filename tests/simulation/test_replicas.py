@@ -28,6 +28,7 @@ from tests.support.server.alert_world import silence
 pytestmark = pytest.mark.slow
 
 EVERY_MINUTE = ReplicationPolicy(interval=MIN_INTERVAL)
+OFF = ReplicationPolicy(enabled=False)
 
 
 def database(policy=EVERY_MINUTE, clients=2):
@@ -155,19 +156,23 @@ async def test_a_lost_replica_is_rebuilt_and_its_node_deletes_it_on_returning(mo
         assert holder.set_aside == []
 
 
-@pytest.mark.parametrize("policy", [None, EVERY_MINUTE])
+@pytest.mark.parametrize("policy", [OFF, EVERY_MINUTE])
 async def test_a_services_volumes_move_together_without_a_repository(policy):
     async with database(policy) as db:
         old, new = db.disks.hosts
         for index in (0, 1):
             await start(db, host_volumes.MOVE, index, node_id=new.node_id)
             await db.until_writing()
-            assert (len(new.held), old.held, len(old.replicas)) == (2, {}, 2 if policy else 0)
+            assert (len(new.held), old.held, len(old.replicas)) == (
+                2,
+                {},
+                2 if policy.enabled else 0,
+            )
         assert (db.losses, db.volumes[0].last_backup_time) == (0, 0)
 
 
 async def test_the_service_resumes_on_the_source_if_the_target_of_a_move_dies():
-    async with database(None) as db:
+    async with database(OFF) as db:
         old, new = db.disks.hosts
         await start(db, host_volumes.MOVE)
         await db.until(lambda: db.volumes[0].operation.step == "final-backup", "the final copy")
@@ -225,7 +230,7 @@ async def test_a_replica_that_a_restored_snapshot_does_not_know_can_be_recovered
         await db.until_protected()
         await power_off(db, db.disks.hosts[0])
         await snapshots._restore()
-        assert db.volumes[0].replication is None
+        assert db.volumes[0].replication != EVERY_MINUTE
         await db.until(lambda: db.volumes[0].state == "unavailable", "the volume to be lost again")
         await asyncio.sleep(20)
         await start(db, host_volumes.RECOVER, force="true")

@@ -74,3 +74,12 @@ async def test_a_team_needs_a_finalized_upgrade():
     async with running(log_formats=(1, 11)) as world:
         with pytest.raises(ValidationError, match="requires log format 12"):
             await KVClient(world).namespace("a", team=Team())
+
+
+async def test_a_team_does_not_use_memory_beyond_its_reservation():
+    task = {"Name": "t", "Driver": "docker", "Config": {"image": "i"}}
+    raw = job(group={"Tasks": [task | {"Resources": {"MemoryMB": 64, "MemoryMaxMB": 900}}]})
+    async with running(memory_oversubscription=True) as world:
+        await KVClient(world).namespace("a", team=Team())
+        assert "memory_max" not in (await world.register(raw))["Warnings"]
+        assert "raise memory instead" in (await world.register(raw, namespace="a"))["Warnings"]
