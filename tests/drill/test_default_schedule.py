@@ -3,6 +3,7 @@
 import collections
 import itertools
 import re
+import shlex
 from contextlib import ExitStack
 
 import pytest
@@ -76,8 +77,8 @@ def check_runs(site):
 
 
 def migrations(site):
-    query = "psql -U postgres -Atc 'SELECT release FROM migrations'"
-    return re.findall(r"(?m)^\d+", site.nomadpy(f"exec -T db {query}"))
+    query = shlex.quote('psql "$DATABASE_URL" -Atc "SELECT release FROM migrations"')
+    return re.findall(r"(?m)^\d+", site.nomadpy(f"exec -T web sh -c {query}"))
 
 
 def test_cluster_reboot_lets_each_run_finish(site):
