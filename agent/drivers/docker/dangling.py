@@ -15,8 +15,8 @@ from nomadpy.agent.drivers.cleanup import ContainerOwner
 from nomadpy.agent.drivers.config_schema import seconds
 from nomadpy.agent.drivers.docker.container_config.mounts import SEEN
 from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.agent.drivers.docker.files.kept_containers import FILES_LABEL, remove_saved_files
 from nomadpy.agent.drivers.docker.join import PROGRAM, SUFFIX
-from nomadpy.agent.drivers.docker.kept_containers import FILES_LABEL, remove_saved_files
 from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX, DanglingPolicy
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock

@@ -68,16 +68,16 @@ from nomadpy.agent.drivers.docker.exit_status import (
     started_before_crash,
 )
 from nomadpy.agent.drivers.docker.files.copying import Copy
-from nomadpy.agent.drivers.docker.files.seeding import Seeder
-from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
-from nomadpy.agent.drivers.docker.image.images import Images
-from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
-from nomadpy.agent.drivers.docker.kept_containers import (
+from nomadpy.agent.drivers.docker.files.kept_containers import (
     LastStart,
     base_image,
     find_kept,
     reuse_or_create,
 )
+from nomadpy.agent.drivers.docker.files.seeding import Seeder
+from nomadpy.agent.drivers.docker.health import Health, health_of, was_frozen
+from nomadpy.agent.drivers.docker.image.images import Images
+from nomadpy.agent.drivers.docker.image_mounts import add_image_binds, unpack_images
 from nomadpy.agent.drivers.docker.logs import LogFollower
 from nomadpy.agent.drivers.docker.named_containers import (
     create_named,

@@ -32,7 +32,11 @@ from nomadpy.agent.drivers.docker.container_config.request import (
     name_options,
 )
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
-from nomadpy.agent.drivers.docker.kept_containers import find_container, is_reusable, with_digest
+from nomadpy.agent.drivers.docker.files.kept_containers import (
+    find_container,
+    is_reusable,
+    with_digest,
+)
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime.atomic_file import ensure_file

@@ -15,7 +15,7 @@ from nomadpy.agent.drivers.docker.engine import (
     DockerEngine,
     EngineError,
 )
-from nomadpy.agent.drivers.docker.kept_containers import (
+from nomadpy.agent.drivers.docker.files.kept_containers import (
     Details,
     find_container,
     kill,

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from nomadpy.agent.drivers.base import DriverError, TaskHandle, TaskNotFoundError
-from nomadpy.agent.drivers.docker import kept_containers
 from nomadpy.agent.drivers.docker.engine import DockerEngine
+from nomadpy.agent.drivers.docker.files import kept_containers
 from nomadpy.agent.drivers.docker.policy import VolumesPolicy
 from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.docker_daemon import IMAGE
