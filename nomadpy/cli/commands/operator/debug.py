@@ -1,11 +1,12 @@
 """The `operator debug` command, which collects cluster diagnostics into an archive.
 
-The archive contains object lists, metrics, logs, stack traces, and host information. It contains no job definitions,
-variables, or tokens.
+The archive contains object lists, metrics, logs, stack traces, and host information. It contains no variables or
+tokens, and the jobs and runs in captured events are redacted.
 """
 
 from __future__ import annotations
 
+import json
 import re
 import tarfile
 import tempfile
@@ -21,6 +22,7 @@ from nomadpy.cli.commands.alloc.files import frames
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
 from nomadpy.cli.core.output import now_ns, parse_duration, say, stamp
+from nomadpy.models.user_secrets import Redactor
 from nomadpy.runtime.clock import SystemClock
 
 MAX_NODES = 10
@@ -63,7 +65,7 @@ class Target(NamedTuple):
 @command(
     "operator debug [options]",
     "Collect object lists, metrics, logs, and stack traces from servers and clients into an archive for "
-    "troubleshooting. The archive contains no job definitions, variables, or tokens. "
+    "troubleshooting. The archive contains no variables or tokens, and the jobs and runs in events are redacted. "
     "Anything that could not be collected is listed in errors.txt.",
     flags=(
         text(
@@ -238,7 +240,7 @@ class Bundle:
         topics = urlencode([("topic", topic) for topic in options.many("event-topic")])
         query = {"index": options.number("event-index"), "namespace": "*"}
         path = f"/v1/event/stream?{topics}"
-        self._record(self._root / "cluster" / "events.ndjson", path, query, iter, end_s)
+        self._record(self._root / "cluster" / "events.ndjson", path, query, _redacted_events, end_s)
 
     def _record(
         self,
@@ -262,6 +264,24 @@ class Bundle:
                         return
         except (CliError, OSError) as error:
             self.errors.append(f"{path} {query}: {error}")
+
+
+def _redacted_events(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the complete lines after each chunk of the event stream, without the secrets in their payloads."""
+    pending = b""
+    for chunk in chunks:
+        *lines, pending = (pending + chunk).split(b"\n")
+        yield b"".join(_redacted_batch(line) for line in lines if line.strip())
+
+
+def _redacted_batch(line: bytes) -> bytes:
+    try:
+        batch = json.loads(line)
+    except ValueError as error:
+        raise CliError("the event stream has a line that is not JSON") from error
+    for event in batch.get("Events") or ():
+        event["Payload"] = Redactor().redact(event.get("Payload"))
+    return f"{json.dumps(batch)}\n".encode()
 
 
 def _seconds(call: Call, flag: str, default: float) -> float:

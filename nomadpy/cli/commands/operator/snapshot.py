@@ -23,6 +23,7 @@ from nomadpy.models.base import wire_name
 from nomadpy.runtime.errors import CorruptionError, NomadError
 from nomadpy.server.kernel.reads.filter_expression import parse
 from nomadpy.state.persistence import archive, persist
+from nomadpy.state.persistence.sharing import shareable
 
 """A new cluster first extends its log past the snapshot's index, at about 10,000 entries a second."""
 
@@ -32,7 +33,9 @@ from nomadpy.state.persistence import archive, persist
     "Save the cluster's state to a file. The file is not encrypted, and contains tokens, variables, and keys.",
     flags=(
         Flag("stale", "Save the queried server's state, even if the cluster has no leader."),
-        Flag("redact", "Omit keys and tokens, for sharing. The file cannot be restored."),
+        Flag(
+            "redact", "Omit keys, tokens and job secrets, for sharing. The file cannot be restored."
+        ),
     ),
     operands=(1, 1),
     examples=("nomadpy operator snapshot save monday.snap",),
@@ -74,7 +77,7 @@ def restore(call: Call) -> int:
     say("Snapshot Restored")
     if sys.stderr.isatty():
         warn(
-            f"Changes made since {contents.meta.created} are undone, so repeat any token deletions. The data in volumes is unchanged."
+            f"Changes made since {contents.meta.created} are undone. Review `nomadpy acl token list` and your policies. The data in volumes is unchanged."
         )
     if response.body:
         warn(f"Warning: {msgspec.json.decode(response.body)['Warnings']}")
@@ -152,21 +155,21 @@ def state(call: Call) -> int:
 
 @command(
     "operator snapshot redact <file>",
-    "Remove keys and token secrets from a snapshot file, in place, so that it can be shared. It can no longer be restored.",
+    "Remove keys, token secrets, and the values in jobs and runs from a snapshot file, in place, so that it can be shared. It can no longer be restored.",
     operands=(1, 1),
 )
 def redact(call: Call) -> int:
     """Remove keys and tokens from a snapshot."""
     path = Path(call.operand())
     _redact(path)
-    say(f"Redacted keys and tokens in {path}")
+    say(f"Redacted keys, tokens and job secrets in {path}")
     return 0
 
 
 def _redact(path: Path) -> None:
-    """Atomically replace a file with a copy that has no keys or tokens."""
+    """Atomically replace a file with a copy that has no secrets."""
     contents = _open(path)
-    meta, snapshot = contents.meta, archive.without_secrets(archive.state_of(contents))
+    meta, snapshot = contents.meta, shareable(archive.state_of(contents))
     temporary = path.with_name(f"{path.name}.{os.getpid()}.redacting")
     try:
         with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
