@@ -61,6 +61,7 @@ from nomadpy.state.tables import (
     leases,
     node_subnets,
     restored_locks,
+    restored_tokens,
     restored_work,
     trust,
     unchecked_plugins,
@@ -240,6 +241,7 @@ class StateMachine:
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
         restored = Snapshot(index, _restored_tables(before, snapshot), indexes)
+        restored = restored_tokens.keep_tokens(before, restored)
         restored = restored_locks.keep_holders(before, restored)
         restored = restored_work.keep_progress(before, restored, now_ns)
         self.store.replace(restored, type(command).__name__)

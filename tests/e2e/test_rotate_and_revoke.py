@@ -286,5 +286,5 @@ def test_after_the_stolen_server_runbook_nothing_on_its_disk_grants_access(clust
     assert cluster.api().get("/v1/var/load")["Items"]
     assert cluster.ca("s3").read_text() != cluster.ca("s1").read_text()
     assert "before server s3 was revoked" in cluster.cli("operator", "snapshot", "restore", before)
-    cluster.token = stolen_token
+    assert cluster.status("s1", token=stolen_token) == 403
     assert "s3" in cluster.cli("cluster", "revocations")

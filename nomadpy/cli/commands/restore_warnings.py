@@ -11,7 +11,7 @@ from nomadpy.state.persistence import archive
 def restore_warning(client: Client, contents: archive.Contents) -> str:
     """Return the warning for `operator snapshot restore`, or "". Closes `contents`.
 
-    Call it before the restore, which replaces the ACL tokens.
+    Call it before the restore, which may replace the ACL tokens.
     """
     meta = contents.meta
     with contents.state:
@@ -34,5 +34,5 @@ def restore_warning(client: Client, contents: archive.Contents) -> str:
         return ""
     return (
         f"Warning: The snapshot is from before server {', '.join(names)} was revoked. The server stays revoked, but "
-        'it knows the restored ACL tokens and root keys. Replace them now: see "Revoke a stolen server" on the manual\'s certificates page.'
+        'it knows the restored root keys, and any ACL token that you have not replaced. Replace them now: see "Revoke a stolen server" on the manual\'s certificates page.'
     )
