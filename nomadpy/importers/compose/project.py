@@ -15,7 +15,7 @@ from nomadpy.importers.compose.loading.variables import has_variables, read_env,
 from nomadpy.importers.inputs import Inputs
 from nomadpy.importers.model import slug
 from nomadpy.importers.service_inputs import Checkout
-from nomadpy.importers.source import Field, Lookup
+from nomadpy.importers.source import Field, Lookup, below
 
 ACCEPT = "x-nomadpy-accept"
 MAX_EXTENDS = 20
@@ -102,6 +102,8 @@ class Project(_Variables):
             for name, service in services.items()
             if self._is_active(service, name in selected)
         }
+        for service in self.services.values():
+            self._add_label_files(service)
         self.storage = inputs.storage(inputs.name)
         self.storage.definitions = self._mount_definitions
         self.storage.compose_files = [self.relative(path) for path in inputs.paths]
@@ -156,6 +158,26 @@ class Project(_Variables):
                 f'uses "{name}", which is not defined in the file\'s {section} section'
             )
         return self.root[section][name]
+
+    def _add_label_files(self, service: Field) -> None:
+        """Merge a service's label files into its `labels`. Those win, and later files win over earlier ones."""
+        labels, added = service["labels"], dict[str, Field]()
+        for entry in service["label_file"].each():
+            path, lines = self.path(entry.required(), entry), list[Field]()
+            values = read_env(
+                self.inputs.text(path, entry), path, self._local, lines, self._fallback
+            )
+            for line in lines:
+                name = line.path
+                if name not in values:
+                    self.inputs.reported.append(line)
+                    continue
+                label = added[name] = Field(values[name], path, line.line, below(labels.path, name))
+                label.lookups, label.remarks = line.lookups, line.remarks
+                label.has_variables = bool(line.lookups)
+        if added:
+            labels.value = added | labels.entries()
+            service.entries()["labels"] = labels
 
     def _load(self, paths: list[str], named_by: Field | None = None) -> list[Field]:
         documents = [

@@ -62,7 +62,6 @@ REASONS = {
     "models": "models are not served; run a model server as a service",
     "use_api_socket": "mount /var/run/docker.sock instead, which needs a grant",
     "umask": "set it in the container's command or entrypoint",
-    "label_file": "move its labels to `labels`",
     "privileged": "a hook or a build cannot have more privileges than its container",
     "driver driver_opts": "volumes are directories on a single node or, with `nomadpy up`, NFS shares with common options, and networks are part of the cluster network",
     "secrets configs volumes": "no service uses them",

@@ -8,6 +8,7 @@ converted:
   - service: {extends: {file: base.yaml, service: base}}
   - service: {command: [a], entrypoint: [b], user: u, working_dir: /w, init: true, tty: true, stdin_open: true, read_only: true}
   - service: {environment: {A: b}, env_file: [{path: absent, required: false}, {path: f}], labels: {a: b}, hostname: h}
+  - service: {label_file: f}
   - service: {cap_add: [NET_ADMIN], cap_drop: [CHOWN], group_add: [g], security_opt: [no-new-privileges], privileged: true, runtime: r}
   - service: {dns: [192.0.2.1], dns_opt: [rotate], dns_search: [example.org], extra_hosts: ["h:192.0.2.1"], container_name: c}
   - service: {cpus: 2, mem_limit: 1g, mem_reservation: 128m, pids_limit: 9, shm_size: 1g, sysctls: {a: b}, tmpfs: [/t]}
@@ -87,7 +88,6 @@ rejected:
   - service: {device_cgroup_rules: ["c 1:3 r"]}
   - service: {domainname: example.org}
   - service: {external_links: [other]}
-  - service: {label_file: f}
   - service: {mac_address: "02:00:00:00:00:01"}
   - service: {oom_kill_disable: true}
   - service: {storage_opt: {size: 1g}}

@@ -14,7 +14,7 @@ _NOT_OF_A_CONTAINER = frozenset(
     "ports post_start pre_start pre_stop profiles provider restart scale stdin_open tty".split()
 )
 """The keys of a service that a step cannot have."""
-_NOT_INHERITED = frozenset(("command", "hostname", "labels"))
+_NOT_INHERITED = frozenset(("command", "hostname", "labels", "label_file"))
 """The service's name and routes must not lead to a step."""
 _INHERITED_EXTENSIONS = ("x-nomadpy-secret-env", "x-nomadpy-exclusive-gpus")
 

@@ -11,7 +11,7 @@ TAGS = ("!override", "!reset")
 HOOKS = ("post_start", "pre_stop")
 _REPLACED = ("command", "entrypoint", "healthcheck.test")
 """Lists that a later file replaces. All others are appended to."""
-_ONE_OR_MANY = ("env_file", "dns", "dns_search", "tmpfs")
+_ONE_OR_MANY = ("env_file", "label_file", "dns", "dns_search", "tmpfs")
 """Lists that can be written as a single item."""
 _MAPS = ("environment", "labels", "sysctls", "depends_on", "networks")
 """Fields that can be written as a map or a list."""
@@ -97,7 +97,7 @@ def _joined(earlier: list[Field], later: list[Field], setting: str) -> list[Fiel
         # Lookups use a name's first address, so remove the earlier entry.
         replaced = {_host(item) for item in later}
         return [item for item in earlier if _host(item) not in replaced] + later
-    if setting in ("env_file", "volumes", "configs", "secrets", "tmpfs"):
+    if setting in ("env_file", "label_file", "volumes", "configs", "secrets", "tmpfs"):
         # The last item wins, so duplicates matter.
         return earlier + later
     known = {content_of(item) for item in earlier}
