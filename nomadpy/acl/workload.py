@@ -1,7 +1,8 @@
 """Workload identity permissions: its job's variables, its namespace's KV store, and what attached policies grant.
 
 Jobs written for Consul send no token, so a task can write every KV key in its namespace that no
-attached policy has a rule for, unless one of them denies the namespace.
+attached policy has a rule for, unless one of them denies the namespace. A job that was converted from
+another format, such as Compose, gets only the keys that a policy grants.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ class Workload(msgspec.Struct, frozen=True):
     job_id: str
     group: str
     task: str
+    is_converted: bool = False
+    """Whether its job came from another format, and so was not written for Consul."""
 
     def has(self, bound: JobACL | None) -> bool:
         """Return whether a workload-bound policy applies to this task. Empty fields match anything."""
@@ -50,9 +53,10 @@ class WorkloadRights:
         self.job_id = workload.job_id
         self._policies = policies
         self._keys = policies.keys if isinstance(policies, CompiledRights) else KeyRules()
-        self._is_denied = isinstance(policies, CompiledRights) and policies.denies_namespace(
+        is_denied = isinstance(policies, CompiledRights) and policies.denies_namespace(
             workload.namespace
         )
+        self._needs_key_policy = is_denied or workload.is_converted
         # The path that all jobs share, then the job, group and task paths.
         job = f"{OF_JOBS}/{workload.job_id}"
         group = f"{job}/{workload.group}"
@@ -104,4 +108,4 @@ class WorkloadRights:
         return self._policies.allows_key_tree(namespace, prefix, capability)
 
     def _has_default_keys(self, namespace: str) -> bool:
-        return namespace == self.namespace and not self._is_denied
+        return namespace == self.namespace and not self._needs_key_policy

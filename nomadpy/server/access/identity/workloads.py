@@ -10,6 +10,7 @@ from nomadpy.acl.principal import Principal
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models.access.acl import Policy
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.statuses import CLIENT_ENDED
 from nomadpy.pki.identity import verify_identity
 from nomadpy.pki.keyring import Keyring
@@ -99,4 +100,5 @@ def bound_policies(snapshot: Snapshot, workload: Workload) -> list[Policy]:
 def _workload(alloc: Allocation, claims: dict[str, Any]) -> Workload:
     task = str(claims.get("nomad_task", ""))
     parent = alloc.job.parent_id if alloc.job is not None else ""
-    return Workload(alloc.namespace, parent or alloc.job_id, alloc.task_group, task)
+    converted = alloc.job is not None and is_converted(alloc.job.meta)
+    return Workload(alloc.namespace, parent or alloc.job_id, alloc.task_group, task, converted)

@@ -10,12 +10,15 @@ from nomadpy.acl.policy import parse_rules
 from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models import calls
 from nomadpy.models.access.acl import JobACL
-from nomadpy.rpc.methods import variables
+from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
+from nomadpy.rpc.methods import jobs, variables
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from tests.server.access.access_control.test_access_control import ROOT, controlled, put
 from tests.server.access.identity.test_workload_access import identity_of
 from tests.support.server.acl_world import Operator
 from tests.support.server.kv_client import KVClient
+from tests.support.server.server_world import job
 
 
 def rules(paths, namespace="default"):
@@ -96,6 +99,28 @@ async def test_a_task_can_use_its_own_namespace_until_a_policy_narrows_that():
         await task.put("web/a")
         assert await task.keys() == ["web/a"]
         await assert_denied(task.get("leader"), task.apply("delete-tree", ""))
+
+
+@pytest.mark.parametrize("is_job_file", [False, True])
+async def test_a_converted_service_has_only_the_keys_that_a_policy_grants(is_job_file):
+    async with controlled(1) as (world, _):
+        node = await world.node()
+        await KVClient(world, token=ROOT).put("billing/key")
+        meta = {STACK_KEY: "blog"} | ({JOB_FILE_KEY: "true"} if is_job_file else {})
+        write = calls.JobWrite(job=job("web", Meta=meta), options=WriteOptions(token=ROOT))
+        await world.call(jobs.REGISTER, write)
+        task = KVClient(world, token=await identity_of(world, node, "web"))
+        if is_job_file:
+            assert await task.keys() == ["billing/key"]
+            return
+        await assert_denied(
+            task.get("billing/key"), task.put("billing/key"), task.keys(), task.session()
+        )
+        bound = JobACL(namespace="default", job_id="web")
+        await Operator(world, ROOT).policy("web", rules({"web/*": "write"}), job_acl=bound)
+        await task.put("web/a")
+        assert await task.keys() == ["web/a"]
+        await assert_denied(task.get("billing/key"), task.apply("delete-tree", ""))
 
 
 def test_a_recursive_delete_is_never_allowed_over_a_key_that_cannot_be_written():
