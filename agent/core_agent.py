@@ -45,6 +45,7 @@ from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.protection.guard import MemoryGuard
 from nomadpy.agent.rpc_registry import AfterRestore, UntilStop
 from nomadpy.agent.runner.context import RunnerContext
+from nomadpy.agent.runner.denied_users import DeniedUsers
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.servers.home_cluster import HomeCluster
 from nomadpy.agent.servers.server_list import ServerList
@@ -196,6 +197,7 @@ class CoreAgent:
             max_kill_timeout_s=config.max_kill_timeout_s,
             limits_imported_jobs=config.limits_imported_jobs,
             hooks=hooks,
+            denied_users=DeniedUsers.from_options(config.options),
             guard_volumes=partial(wait_for_stale_writers, orphans) if orphans else None,
             unhealthy_check=self.services.unhealthy,
             exhausted_check=self.services.exhausted,

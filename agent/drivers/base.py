@@ -147,6 +147,8 @@ class TaskConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether its stdout is part of a run's result, and so must be exact."""
     keeps_files: bool = False
     """Whether a restart keeps what the task wrote outside its mounts; see KeepsFiles in cleanup.py."""
+    hidden_folders: list[str] = []
+    """The folders of the shared allocation directory that a container sees only through its own mounts."""
 
 
 class TaskHandle(msgspec.Struct, frozen=True, kw_only=True):

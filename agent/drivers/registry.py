@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
@@ -85,8 +86,8 @@ def build(
     """Build the drivers. Raises ConfigError for an invalid plugin block.
 
     plugins: maps each driver name to the `config` of its plugin block. options: the client's legacy options, of which
-    `driver.raw_exec.enable`, `docker.privileged.enabled`, `docker.volumes.enabled`, `driver.allowlist` and
-    `driver.denylist` apply. mock: include the mock driver.
+    `driver.raw_exec.enable`, `docker.privileged.enabled`, `docker.volumes.enabled`, `driver.allowlist`,
+    `driver.denylist` and `env.denylist` apply. mock: include the mock driver.
 
     state_dir: for state that survives agent restarts; "" disables it. alloc_dir: the parent of allocation directories.
     chroot: maps host paths to paths in `exec` containers; empty for the defaults. dynamic_ids: the UIDs of dynamic
@@ -101,6 +102,8 @@ def build(
         docker["allow_privileged"] = client_options.DOCKER_PRIVILEGED.read(old)
     if "volumes" not in docker and "docker.volumes.enabled" in old:
         docker["volumes"] = {"enabled": client_options.DOCKER_VOLUMES.read(old)}
+    withheld = {*client_options.ENV_DENIED.read(old), *client_options.ENV_BLACKLIST.read(old)}
+    host_env = {name: value for name, value in os.environ.items() if name not in withheld}
     fork_server = ForkServer()
     cpu = CpuControl(host_cores)
     shared: dict[str, Any] = {
@@ -113,6 +116,7 @@ def build(
         "chroot": chroot,
         "users": DynamicUsers(dynamic_ids, alloc_dir),
         "fork_server": fork_server,
+        "host_env": host_env,
     }
     for_containers: dict[str, Any] = shared | {"state_dir": state_dir, "alloc_dir": alloc_dir}
     exec_policy = _policy("exec", plugins.get("exec", {}), ExecPolicy)
@@ -125,6 +129,7 @@ def build(
                 _policy("raw_exec", raw_exec, RawExecPolicy),
                 core_mhz=core_mhz,
                 cgroup_parent=cgroup_parent,
+                host_env=host_env,
                 fork_server=fork_server,
                 cpu=cpu,
             ),

@@ -11,6 +11,7 @@ from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.drivers.base import Driver
 from nomadpy.agent.fencing.base import Watchdogs
 from nomadpy.agent.hooks.order import HookOrder
+from nomadpy.agent.runner.denied_users import DeniedUsers
 from nomadpy.agent.runner.observers import TaskObserver
 from nomadpy.agent.runner.results import Results
 from nomadpy.agent.services.cluster_reads import ClusterReads
@@ -62,6 +63,7 @@ class RunnerContext:
     registry_login: Callable[[str, str], Awaitable[RegistryLogin]] | None = None
     results: Results | None = None
     request_drain: RequestDrain | None = None
+    denied_users: DeniedUsers = field(default_factory=DeniedUsers)
 
     def kill_timeout_ns(self, task: Task, job: Job | None = None) -> int:
         """How long the task has to exit after its kill signal."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import AsyncIterator, Callable, Mapping
 
 import msgspec
@@ -54,6 +55,8 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+
+_VOLUME_BIND = re.compile(r"\.\./alloc/(data|tmp|scratch)[/:]")
 
 
 class _Variable(msgspec.Struct, rename={"items": "Items"}):
@@ -256,12 +259,15 @@ class TaskSetup:
         if isinstance(driver, AssignsUsers) and not self._user_as_written:
             await driver.assign_user(self.paths, stable=bool(task_env.group_of(self.alloc).volumes))
             task = self.task = self._with_user(msgspec.structs.replace(self.task, user=""))
+        context.denied_users.check(task.driver, task.user)
         await context.directories.build(self.alloc.id, task.name, task.user)
         await self.hooks.prepare()
         try:
             environment = await self.environment()
             _check_secrets(environment, self.task)
             config = self._config(environment, attempt)
+            # The user may come from a secret or a template, which only the hooks provide.
+            context.denied_users.check(task.driver, config.user)
             if unknown := unknown_names(environment, task):
                 self.say(unknown)
             if problems := driver.validate(config.config):
@@ -335,6 +341,7 @@ class TaskSetup:
             hostname=prepared.network.hostname if prepared.network else "",
             has_result=is_of_run(alloc),
             keeps_files=self.keeps_files,
+            hidden_folders=_volume_folders(alloc),
             log_max_files=log_config.max_files if log_config else 10,
             log_max_file_mb=log_config.max_file_size_mb if log_config else 10,
             log_disabled=log_config.disabled if log_config else False,
@@ -345,6 +352,19 @@ class TaskSetup:
             if alloc.job and is_converted(alloc.job.meta)
             else 0,
         )
+
+
+def _volume_folders(alloc: Allocation) -> list[str]:
+    """Return the folders of `alloc/` that hold the volumes of an imported group, such as a pod's emptyDirs.
+
+    Their platform shows a container only what it mounts, whereas a job file expects to share the whole directory.
+    """
+    if alloc.job is None or not is_converted(alloc.job.meta):
+        return []
+    tasks = task_env.group_of(alloc).tasks or []
+    binds = (str(bind) for task in tasks for bind in (task.config or {}).get("volumes") or ())
+    folders = {match[1] for bind in binds if (match := _VOLUME_BIND.match(bind))}
+    return sorted(folders) if len(tasks) > 1 else []
 
 
 def _check_secrets(environment: TaskEnvironment, task: Task) -> None:

@@ -135,6 +135,8 @@ DRIVERS_DENIED = Option("driver.denylist", _names, "", "The drivers not to load"
 DRIVER_WHITELIST = Option("driver.whitelist", _names, "", "An older name of `driver.allowlist`")
 DRIVER_BLACKLIST = Option("driver.blacklist", _names, "", "An older name of `driver.denylist`")
 RAW_EXEC = Option("driver.raw_exec.enable", switch, "false", "An older form of the `raw_exec` plugin's `enabled`", "false")
+ENV_DENIED = Option("env.denylist", _names, "", "More of the agent's environment variables to withhold from tasks")
+ENV_BLACKLIST = Option("env.blacklist", _names, "", "An older name of `env.denylist`")
 ENFORCE_DISKS = Option("ephemeral_disk.enforce", _matching("(?i)true|false|1|0|pressure", '"true", "false" or "pressure"'), "true",
                        "Evict allocations that exceed their disk size. `pressure` does so only on a nearly full disk", "true")
 FINGERPRINT_BLACKLIST = Option("fingerprint.blacklist", str, "", "An older name of `fingerprint.denylist`")
@@ -172,4 +174,8 @@ WEB_PORT = _port("proxy.web_port", "443", "The port for HTTPS, and for services 
 CHECKS_ALLOWED = Option("service_checks.allow", _listed(_network), "", "The networks that checks may reach outside of their allocation")
 UNATTRIBUTED = Option("services.unattributed_namespaces", _listed(_matching(r"\*|[A-Za-z0-9-]*", 'namespace names or "*"')), "default",
                       "The namespaces that callers outside of an allocation's network may look up")
+USERS_DENIED = Option("user.denylist", _names, "", "The users that a task's `user` cannot name")
+USER_BLACKLIST = Option("user.blacklist", _names, "", "An older name of `user.denylist`")
+USER_CHECKED_DRIVERS = Option("user.checked_drivers", _names, "exec,qemu,java",
+                              "The drivers that `user.denylist` applies to. If only this is set, `root` is denied")
 # fmt: on

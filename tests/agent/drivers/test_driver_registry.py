@@ -74,3 +74,16 @@ async def test_a_block_that_earlier_releases_ignored_disables_only_its_driver(pl
     fingerprint = await build({plugin: block}, SystemClock())[plugin.split("-")[-1]].fingerprint()
     assert not fingerprint.detected
     assert error in fingerprint.description
+
+
+@pytest.mark.parametrize("option", ["env.denylist", "env.blacklist"])
+async def test_denied_variables_of_the_agent_are_withheld_from_tasks(
+    monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    monkeypatch.setenv("DATABASE_DSN", "secret")
+    monkeypatch.setenv("COLOR", "blue")
+    drivers = build({}, SystemClock(), options={option: "OTHER, DATABASE_DSN"})
+    for name in ("raw_exec", "exec", "java", "qemu"):
+        inherited = drivers[name].inherited("")
+        assert (inherited.get("DATABASE_DSN"), inherited["COLOR"]) == (None, "blue")
+    await drivers.close()

@@ -41,6 +41,11 @@ class BindSources:
         """Return the body with safe sources. Raises DriverError."""
         host = dict(body["HostConfig"])
         try:
+            for folder in self._task.hidden_folders:
+                # Docker would create a missing mount point as root, and follow a symlink in its place.
+                path = os.path.join(os.path.realpath(self._task.paths.alloc), folder)
+                with opened_exactly(path, create=True, mode=0o777):
+                    pass
             host["Binds"] = [self._bind(bind) for bind in host["Binds"]]
             host["Mounts"] = [self._mount(mount) for mount in host.get("Mounts", [])]
         except OSError as cause:

@@ -35,6 +35,7 @@ from nomadpy.models.access.grant import (
 from nomadpy.models.allocations.reserved_directories import AGENT_FOLDERS
 
 _PROPAGATION = {"private": "rprivate", "host-to-task": "rslave", "bidirectional": "rshared"}
+_COVER_BYTES = 64 << 10
 # A container's directories as seen from inside.
 SEEN = TaskPaths(alloc="/alloc", task="/", local="/local", secrets="/secrets", logs="/alloc/logs")
 # Keys that refer to host files. The container side of a volume or mount is translated here.
@@ -146,6 +147,24 @@ def container_mounts(
             for m in task.mounts
             if m.task_path not in _generated_files(config)
         ),
+        *_covers(config, task),
+    ]
+
+
+def _covers(config: DockerTaskConfig, task: TaskConfig) -> list[dict[str, Any]]:
+    """Return an empty tmpfs for each hidden folder that none of the task's own mounts covers."""
+    if not task.hidden_folders:
+        return []
+    own = [volume.split(":")[1] for volume in config.volumes]
+    own += [mount.target for mount in (*config.mount, *config.mounts)]
+    own += [volume.target for volume in task.volumes]
+    taken = {posixpath.normpath(_target(target, task)) for target in own}
+    targets = (posixpath.join(SEEN.alloc, folder) for folder in task.hidden_folders)
+    # It is writable, so that Docker can create mount points in it.
+    return [
+        {"Type": "tmpfs", "Target": target, "TmpfsOptions": {"SizeBytes": _COVER_BYTES}}
+        for target in targets
+        if taken.isdisjoint((target, SEEN.alloc))
     ]
 
 

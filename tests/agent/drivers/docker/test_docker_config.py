@@ -392,3 +392,19 @@ def test_a_volume_gets_the_selinux_label_unless_it_has_its_own(mode: str, sent: 
     policy = DockerPolicy(volumes=VolumesPolicy(enabled=True, selinuxlabel="z"))
     container = container_spec(task({"volumes": [f"/srv/v:/data{mode}"]}), policy, image="i")
     assert f"/srv/v:/data{sent}" in container.body["HostConfig"]["Binds"]
+
+
+@pytest.mark.parametrize(
+    ("target", "covered"),
+    [
+        ("/shared", ["/alloc/data", "/alloc/tmp"]),
+        ("/alloc/data/in", ["/alloc/data", "/alloc/tmp"]),
+        ("/alloc/data/", ["/alloc/tmp"]),
+        ("/alloc", []),
+    ],
+)
+def test_hidden_folders_are_covered_unless_the_task_mounts_something_there(
+    target: str, covered: list[str]
+) -> None:
+    config = host({"volumes": [f"../alloc/tmp:{target}:ro"]}, hidden_folders=["data", "tmp"])
+    assert [mount["Target"] for mount in config.get("Mounts", [])] == covered
