@@ -57,6 +57,7 @@ async def fetch(
         # The host's DNS resolver may be unreachable from a group network.
         only=addresses if settings.isolate_git or settings.network else [],
         isolated=settings.isolate_git,
+        variables=settings.git_variables,
         namespace=namespace,
         proxy=proxy,
     )
@@ -151,10 +152,12 @@ class _Git:
         isolated: bool,
         namespace: str,
         proxy: str | None,
+        variables: tuple[str, ...] = (),
     ) -> None:
         """only: the addresses that git may connect to; empty for any. isolated: withhold the agent's credentials.
 
         namespace: the network namespace to run in, or "". proxy: one that git must use, however it reads the environment.
+        variables: see `ArtifactSettings.git_variables`.
         """
         self._enter = ["nsenter", f"--net={namespace}"] if namespace else []
         self._directory = folder
@@ -167,7 +170,9 @@ class _Git:
             f" -o IdentitiesOnly=yes -i {shlex.quote(str(key))}" if key else ""
         )
         inherited = {
-            name: value for name, value in os.environ.items() if not name.startswith("GIT_")
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith("GIT_") or name in variables
         }
         if only:
             ssh += f" {_pinned_ssh(url, only[0])}"
@@ -176,9 +181,14 @@ class _Git:
         if namespace or ProxyRule.from_environment().variables():
             inherited = {k: v for k, v in inherited.items() if not k.upper().endswith("_PROXY")}
             inherited["all_proxy"] = proxy or ""
+        if isolated or variables:
+            inherited = {
+                name: value
+                for name, value in inherited.items()
+                if name.upper() in _ISOLATED_VARIABLES or name in ("HOME", *variables)
+            }
         if isolated:
             ssh += f" {_ISOLATED_SSH}"
-            inherited = {k: v for k, v in inherited.items() if k.upper() in _ISOLATED_VARIABLES}
             inherited["HOME"] = os.devnull
         self._environment = {
             **inherited,

@@ -58,6 +58,8 @@ class ArtifactSettings(msgspec.Struct, frozen=True, kw_only=True):
     cache_bytes: int = GIB
     private: PrivatePaths = PrivatePaths()
     isolate_git: bool = False
+    git_variables: tuple[str, ...] = ()
+    """If set, git inherits only these of the agent's variables, besides those for paths, proxies and CAs."""
     s3_credential_hosts: tuple[str, ...] = ()
     confine: bool = False
     network: TaskNetwork | None = None

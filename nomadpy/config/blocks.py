@@ -400,6 +400,8 @@ class Acl(ConfigBlock, frozen=True, kw_only=True):
 
     enabled: bool = False
     restrict_service_lookups: bool = False
+    allow_unauthenticated: bool = False
+    """An extension: serve the API to other machines with neither ACLs nor client certificates."""
     token_ttl: Duration = 30 * SECOND
     policy_ttl: Duration = 30 * SECOND
     role_ttl: Duration = 30 * SECOND

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
+from nomadpy.config.cipher_suites import openssl_ciphers
 from nomadpy.config.cluster_network import client_network_errors
 from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.integrations.acme import acme_errors
@@ -95,8 +96,8 @@ def _ignorable_errors(config: Config) -> Iterator[tuple[str, str]]:
 def check_tls(config: Config) -> list[str]:
     """Return warnings about the security of this agent's listeners.
 
-    Raises ConfigError if a listener would be reachable from other hosts without TLS, or a TLS
-    file is missing.
+    Raises ConfigError if a listener would be reachable from other hosts without TLS, the API
+    would be open to them without authentication, or a TLS setting is missing or invalid.
     """
     problems: list[str] = []
     exposed = [
@@ -115,7 +116,8 @@ def check_tls(config: Config) -> list[str]:
             f"  nomadpy cluster join -adopt {directory} TOKEN  (on every other host)\n"
             'For local use only, set bind_addr = "127.0.0.1". To issue certificates yourself, run `nomadpy tls ca create` and '
             f"`nomadpy tls cert create -{_role(config)} -region {config.region}`, and add:\n"
-            '  tls { rpc = true  http = true  ca_file = "..."  cert_file = "..."  key_file = "..." }'
+            '  tls { rpc = true  http = true  ca_file = "..."  cert_file = "..."  key_file = "..." }\n'
+            "  acl { enabled = true }"
         )
     if config.tls.rpc or config.tls.http:
         problems += [
@@ -128,9 +130,30 @@ def check_tls(config: Config) -> list[str]:
             f'{config.origin("tls.tls_min_version")}tls.tls_min_version must be "tls12" or "tls13", '
             f"not {config.tls.tls_min_version!r}"
         )
+    try:
+        openssl_ciphers(config.tls.tls_cipher_suites)
+    except ValueError as error:
+        problems.append(f"{config.origin('tls.tls_cipher_suites')}tls.tls_cipher_suites {error}")
+    problems += _open_api_errors(config)
     if problems:
         raise ConfigError("\n".join(problems))
     return _tls_warnings(config) + _acl_warnings(config)
+
+
+def _open_api_errors(config: Config) -> list[str]:
+    exposed = [address for address in listen_addresses_for(config, "http") if not _local(address)]
+    has_chosen = (
+        config.acl.enabled or config.tls.verify_https_client or config.acl.allow_unauthenticated
+    )
+    if has_chosen or not exposed:
+        return []
+    origin = config.origin("addresses.http" if config.addresses.http else "bind_addr")
+    return [
+        f"{origin}the API on {', '.join(exposed)} would let any machine read secrets and run jobs. Add one of:\n"
+        "  acl { enabled = true }                 (require tokens; then run `nomadpy acl bootstrap`)\n"
+        "  tls { verify_https_client = true }     (require certificates from `nomadpy tls cert create -cli`)\n"
+        "  acl { allow_unauthenticated = true }   (trust every machine that can reach the address)"
+    ]
 
 
 def listen_addresses_for(config: Config, service: str) -> list[str]:

@@ -23,6 +23,7 @@ from nomadpy.api.context import EXTRA_CONNECTIONS, ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
+from nomadpy.config.cipher_suites import openssl_ciphers
 from nomadpy.config.identity.machine import this_machine
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_network, require_ipv6_for
@@ -334,6 +335,7 @@ class Node:
                 self._tls.material,
                 verify_client=config.tls.verify_https_client,
                 minimum=config.tls.tls_min_version.lower(),
+                ciphers=openssl_ciphers(config.tls.tls_cipher_suites),
             )
         label = config.ui.label
         has_explicit_limit = "limits.http_max_conns_per_client" in config.origins

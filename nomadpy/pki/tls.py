@@ -129,11 +129,16 @@ def rpc_client_context(material: TLSMaterial, minimum: str = RPC_MINIMUM) -> ssl
 
 
 def https_server_context(
-    material: TLSMaterial, *, verify_client: bool, minimum: str = HTTPS_MINIMUM
+    material: TLSMaterial, *, verify_client: bool, minimum: str = HTTPS_MINIMUM, ciphers: str = ""
 ) -> ssl.SSLContext:
-    """Return the HTTP API's context. verify_client: reject clients without a certificate from our CA."""
+    """Return the HTTP API's context. verify_client: reject clients without a certificate from our CA.
+
+    ciphers: an OpenSSL cipher list that replaces the default one for TLS 1.2.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _configure_context(context, material, minimum)
+    if ciphers:
+        context.set_ciphers(ciphers)
     context.verify_mode = ssl.CERT_REQUIRED if verify_client else ssl.CERT_NONE
     if verify_client:
         # As with RPC, a resumed session would outlive the trust in its client's CA.

@@ -256,7 +256,7 @@ CERTIFICATES = (
     [
         SERVER,
         SERVER + 'addresses { http = "localhost unix:///run/nomadpy.sock" rpc = "::1" }',
-        SERVER + 'bind_addr = "0.0.0.0"\n' + CERTIFICATES,
+        SERVER + 'bind_addr = "0.0.0.0"\nacl { enabled = true }\n' + CERTIFICATES,
         SERVER
         + 'addresses { rpc = "10.0.0.1" }\n'
         + CERTIFICATES.replace("http = true", "http = false"),
@@ -284,6 +284,33 @@ def test_public_listeners_without_certificates_are_rejected_with_instructions(
         tls(text)
     assert "nomadpy tls ca create" in caught.value.message
     assert "nomadpy tls cert create -server -region global" in caught.value.message
+
+
+@pytest.mark.parametrize(
+    "address",
+    ['bind_addr = "0.0.0.0"', 'bind_addr = "{{ GetPrivateIP }}"', 'addresses { http = "::1 ::" }'],
+)
+def test_an_api_that_other_machines_reach_needs_one_of_three_choices(address: str) -> None:
+    text = f"{SERVER}{CERTIFICATES}{address}\n"
+    with pytest.raises(ConfigError, match="would let any machine read secrets") as caught:
+        tls(text)
+    for choice in (
+        "acl { enabled = true }",
+        "tls { verify_https_client = true }",
+        "acl { allow_unauthenticated = true }",
+    ):
+        assert choice in caught.value.message
+        tls(text + choice)
+    tls(SERVER + CERTIFICATES)
+
+
+@pytest.mark.parametrize(
+    ("suites", "message"),
+    [("TLS_RSA_WITH_AES_128_CBC_SHA", "only weak suites"), ("AES", "unknown suite 'AES'")],
+)
+def test_unusable_cipher_suites_are_rejected(suites: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        tls(f'{SERVER}tls {{ tls_cipher_suites = "{suites}" }}')
 
 
 def test_tls_without_its_files_is_rejected() -> None:

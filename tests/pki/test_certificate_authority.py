@@ -17,6 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.config.cipher_suites import openssl_ciphers
 from nomadpy.pki.certificate_authority import moment
 from nomadpy.pki.issuing import (
     create_ca,
@@ -336,6 +337,14 @@ def test_a_certificate_that_names_no_role_is_detected(tmp_path: Path) -> None:
     )
     with pytest.raises(ConfigError, match=rf"{leaf}.*www\.example\.com"):
         load_material(ca_file, leaf, leaf_key, now_ns=NOW)
+
+
+def test_the_api_offers_only_the_chosen_strong_suites(files: tuple[Path, Path, Path]) -> None:
+    chosen = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA"
+    material = load_material(*files, now_ns=NOW)
+    api = https_server_context(material, verify_client=False, ciphers=openssl_ciphers(chosen))
+    offered = [suite["name"] for suite in api.get_ciphers() if suite["protocol"] != "TLSv1.3"]
+    assert offered == ["ECDHE-ECDSA-AES256-GCM-SHA384"]
 
 
 def test_contexts_require_certificates_and_modern_tls(files: tuple[Path, Path, Path]) -> None:

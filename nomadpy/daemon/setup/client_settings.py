@@ -140,6 +140,7 @@ def _artifact_settings(config: Config, private: PrivatePaths) -> ArtifactSetting
             private=private,
             s3_credential_hosts=client_options.S3_HOSTS.read(options),
             isolate_git=client_options.ISOLATE_GIT.read(options),
+            git_variables=tuple(configured.set_environment_variables.replace(",", " ").split()),
             confine=client_options.CONFINE.read(options),
         )
     except ValueError as error:

@@ -150,6 +150,27 @@ async def test_isolated_git_does_not_use_the_agents_netrc(host, web, monkeypatch
     assert any("authorization" in headers for _, headers in web.requests) != isolated
 
 
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, {"LISTED", "OTHER"}),
+        ({"git_variables": ("LISTED", "GIT_LISTED")}, {"LISTED", "GIT_LISTED"}),
+        ({"git_variables": ("LISTED",), "isolate_git": True}, {"LISTED"}),
+    ],
+)
+async def test_git_inherits_only_the_listed_variables(host, web, monkeypatch, settings, expected):
+    wrapper = host / "git"
+    wrapper.write_text('#!/bin/sh\nenv > "$0.env"\nexit 1\n')
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{host}:{os.environ['PATH']}")
+    for name in ("LISTED", "GIT_LISTED", "OTHER"):
+        monkeypatch.setenv(name, "marked")
+    with pytest.raises(ArtifactError):
+        await fetch(host, web, "git::http://localhost:PORT/x", settings)
+    lines = (host / "git.env").read_text().splitlines()
+    assert {line.partition("=")[0] for line in lines if line.endswith("=marked")} == expected
+
+
 async def test_isolated_git_does_not_use_the_agents_ssh_keys(host, web, monkeypatch):
     """`ssh -G` prints the settings that it would use, and does not connect."""
     wrapper = host / "ssh"

@@ -106,7 +106,12 @@ def api_settings(config):
     )
 
 
-@converts("agent", changed(CONFIG, ["tls", "http"], True), "tls.verify_https tls.tls_min")
+@converts(
+    "agent",
+    changed(CONFIG, ["tls", "http"], True),
+    "tls.verify_https tls.tls_min tls.tls_cipher",
+    tls_cipher_suites="TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+)
 def https_settings(config):
     return arguments(process, "https_server_context", lambda: api_settings(config))[0].kwargs
 
