@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
-from nomadpy.config.cipher_suites import openssl_ciphers
 from nomadpy.config.cluster_network import client_network_errors
 from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.integrations.acme import acme_errors
@@ -28,6 +27,7 @@ from nomadpy.config.server_options import broken_rules
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
 from nomadpy.config.task_logs import task_logs_errors
 from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.models.access.cipher_suites import openssl_ciphers
 from nomadpy.models.cluster.operator import SCHEDULER_ALGORITHMS
 from nomadpy.models.network.overlay import settings_problem
 from nomadpy.runtime.errors import ConfigError

@@ -23,7 +23,6 @@ from nomadpy.api.context import EXTRA_CONNECTIONS, ApiConfig
 from nomadpy.api.listener.server import ApiServer
 from nomadpy.api.listener.task_sockets import TaskSockets, admit_task
 from nomadpy.config.addresses import Service
-from nomadpy.config.cipher_suites import openssl_ciphers
 from nomadpy.config.identity.machine import this_machine
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.interfaces import host_network, require_ipv6_for
@@ -62,6 +61,7 @@ from nomadpy.faults.control.handlers import SelfFaults
 from nomadpy.faults.control.service_handlers import ServiceFaults
 from nomadpy.faults.control.skewed_clock import SkewedClock
 from nomadpy.faults.injector.socket_marks import bind_source
+from nomadpy.models.access.cipher_suites import openssl_ciphers
 from nomadpy.pki.tls import https_server_context, renew_https
 from nomadpy.raft.storage.file_operations import RealFiles
 from nomadpy.rpc.caller import Caller

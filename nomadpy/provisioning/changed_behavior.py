@@ -17,7 +17,8 @@ from nomadpy.models.allocations.interruptions import RECOVER
 from nomadpy.models.allocations.lease import stop_after_s
 from nomadpy.models.allocations.task_failure import TOLERATE_OOM_KEY
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.stack_meta import STACK_KEY, keeps_container_files
+from nomadpy.models.jobs.preview import is_preview_job
+from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted, keeps_container_files
 from nomadpy.provisioning.maintenance import job_name
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.workloads.job_admission.resource_settings import needs_oversubscription
@@ -64,6 +65,22 @@ def _has_routes(job: Job) -> bool:
     )
 
 
+def _has_pod_volumes(job: Job) -> bool:
+    pods = (group.tasks for group in _groups(job) if group.tasks and len(group.tasks) > 1)
+    binds = (
+        bind
+        for tasks in pods
+        for task in tasks
+        for bind in (task.config or {}).get("volumes") or ()
+    )
+    return is_converted(job.meta) and any(str(bind).startswith("../alloc/") for bind in binds)
+
+
+def _is_internal_preview(job: Job) -> bool:
+    policy = job.network_policy
+    return is_preview_job(job.id) and policy is not None and policy.egress is not None
+
+
 CHANGES: dict[str, Callable[[Job], bool]] = {
     "A container keeps its files when it restarts": _keeps_containers,
     "It stays with the volumes that it writes to, even if another node has one with the same name": _is_bound_to_volumes,
@@ -78,6 +95,9 @@ CHANGES: dict[str, Callable[[Job], bool]] = {
     "A rollback or a revert skips the old version of the migration that it waits for": lambda job: (
         STACK_KEY in (job.meta or ()) and bool(migrations_of(job))
     ),
+    "It cannot use the KV store without an attached policy": lambda job: is_converted(job.meta),
+    "From its next start, a container sees an emptyDir only where it mounts it": _has_pod_volumes,
+    "A preview's service on an internal network reaches only the jobs that it is connected to": _is_internal_preview,
     "A run on a host that stops responding waits for that host, or for `nomadpy node lost`": _limits_runs,
     "A drain or a reboot lets a run finish": _was_moved_by_drains,
     "A launch that has not started takes the job's new version": lambda job: (

@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.config.cipher_suites import openssl_ciphers
+from nomadpy.models.access.cipher_suites import openssl_ciphers
 from nomadpy.pki.certificate_authority import moment
 from nomadpy.pki.issuing import (
     create_ca,
