@@ -38,6 +38,7 @@ from nomadpy.runtime.errors import ConfigError, InvalidRequestError
 from nomadpy.server.observability.requests import parameters
 from nomadpy.server.workloads.runs.notices import sample_notice, target_of
 from nomadpy.server.workloads.runs.reads import _parse_token
+from nomadpy.stacks.building import previews
 from nomadpy.stacks.exporting.archives import check_archive
 from tests.support.agent.access_lines import line
 from tests.support.mutations import mutations
@@ -71,7 +72,7 @@ def run_request(text):
 
 
 def allowed_outside(text):
-    with mock.patch.object(sandbox, "resolve", return_value=["192.0.2.1"]):
+    with mock.patch.object(previews, "resolve", return_value=["192.0.2.1"]):
         return sandbox.new_sandbox(text.split(" "), SeededEntropy("ports"))
 
 

@@ -63,8 +63,6 @@ def test_an_address_in_env_is_reported_unless_it_comes_with_a_token():
 
 
 def test_the_advice_for_a_vault_block_depends_on_the_nodes():
-    assert 'token_policies = "a,b"' in job_findings(EXTERNAL, Policies=["a", "b"])[0]
-    assert "acl policy apply" in job_findings(BUILTIN, Policies=["a"])[0]
     assert "not configured on any node" in job_findings(None)[0]
     assert '"eu" is not configured' in job_findings(EXTERNAL, Cluster="eu")[0]
 

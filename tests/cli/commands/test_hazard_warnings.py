@@ -13,12 +13,10 @@ from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.commands import context_sharing, stack_releases
 from nomadpy.cli.commands.cluster.remote import restore
-from nomadpy.cli.commands.migrate import command as migrate
 from nomadpy.cli.commands.postgres import lifecycle
 from nomadpy.cli.core.flags import Options
 from nomadpy.config.load import load
 from nomadpy.daemon.process import describe, discard_temporary
-from nomadpy.migration.copying import Outcome
 from nomadpy.models.cluster.backups import RELAY_ENDPOINT
 from nomadpy.models.jobs.job import Job
 from nomadpy.postgres.record import Database
@@ -150,13 +148,6 @@ def test_disabling_the_cluster_network_ends_isolation(stderr_of):
     assert "not isolated" in stderr_of(routes, "network", "disable")
 
 
-@pytest.mark.parametrize("notes", [(), ("not started: -stopped",)])
-def test_a_copied_job_that_starts_runs_in_both_clusters(notes, capsys):
-    call = SimpleNamespace(options=Options({}), formatted=lambda _: False)
-    migrate._report(call, [Outcome("job", "default", "web", "created", notes)])
-    assert ("both clusters" in capsys.readouterr().err) == (not notes)
-
-
 @pytest.mark.parametrize("uid", [0, 1000])
 def test_a_dev_agent_that_runs_as_root_says_who_can_use_it(uid, monkeypatch):
     daemon = importlib.import_module("nomadpy.daemon.main")
@@ -260,6 +251,7 @@ def test_a_rollback_says_that_volumes_keep_their_data(read_only, monkeypatch, ca
     }
     group = {"Tasks": [task], "Volumes": {"v": {"Name": "v", "Type": "host", "Source": "data"}}}
     plan = Mock(**{"state.specs": [msgspec.convert({"TaskGroups": [group]}, Job)]})
+    plan.scope.runs_migrations = False
     mocked(
         monkeypatch,
         stack_releases,

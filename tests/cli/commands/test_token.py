@@ -85,6 +85,8 @@ TWO_CLUSTERS = {"migrate-from"}
 CONTEXT_ONLY = {"cluster rotate-credentials"}
 """It saves a new token in the context, so it rejects a token from anywhere else."""
 FILE_REJECTING_COMMANDS = {
+    "namespace apply",
+    "quota apply",
     "cluster import-ca",
     "image push",
     "ingress middleware apply",

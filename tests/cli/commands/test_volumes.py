@@ -360,13 +360,13 @@ def test_a_token_for_host_volumes_needs_no_csi_capability(capsys, monkeypatch):
             assert (status, ID[:8] in out) == (0, True), err
 
 
-def test_creating_a_csi_volume_warns_about_an_external_id(capsys, monkeypatch, tmp_path):
+def test_creating_a_csi_volume_rejects_an_external_id(capsys, monkeypatch, tmp_path):
     spec = tmp_path / "volume.hcl"
     spec.write_text('type = "csi"\nid = "db"\nplugin_id = "p"\nexternal_id = "vol-1"\n')
     created = {"ID": "db", "ExternalID": "vol-2", "CreateIndex": 1, "ModifyIndex": 1}
     with fake_agent({"PUT /v1/volume/csi/db/create": {"Volumes": [created]}}, monkeypatch):
         status, _, err = run(capsys, "volume", "create", str(spec))
-    assert (status, "nomadpy volume register" in err) == (0, True)
+    assert (status, "nomadpy volume register" in err) == (1, True)
 
 
 @pytest.mark.parametrize(
