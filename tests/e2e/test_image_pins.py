@@ -55,8 +55,14 @@ def version(app, name="db", index=0):
 def crash(app, name="db", index=0):
     listing = "ps", "--quiet", f"--filter=name=^{name}-{app.allocations(name)[index]}$"
     count, before = len(app.allocations(name)), node_docker(app, *listing)
+
+    def starts():
+        running = node_docker(app, *listing)
+        return running and node_docker(app, "inspect", "--format={{.State.StartedAt}}", *running)
+
+    started = starts()
     node_docker(app, "kill", *before)
-    wait(lambda: node_docker(app, *listing) not in ([], before), "the restart")
+    wait(lambda: starts() not in ([], started), "the restart")
     wait(lambda: len(app.allocations(name)) == count, "the report of the restart")
 
 

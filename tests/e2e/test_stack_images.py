@@ -144,9 +144,13 @@ def test_a_private_image_is_uploaded_or_pulled_with_the_namespaces_login(app):
         login = sys.executable, "-m", "nomadpy", "registry", "login", "-username=robot", images.host
         assert "rejected the login" in piped("wrong", *login, status=1)
         piped("hunter2", *login)
-        assert "Uploaded" not in deploy("1")
+        # Only the node's Docker can both reach this registry and log in, so nothing can list the image's volumes.
+        assert "cannot be checked for VOLUME" in deploy("1", status=1)
+        assert "Uploaded" not in deploy("1", "-allow-data-loss")
         assert app.sh("a", "cat /says") == "1"
-        assert "registry login -namespace other" in deploy("2", "-namespace=other", status=1)
+        assert "registry login -namespace other" in deploy(
+            "2", "-namespace=other", "-allow-data-loss", status=1
+        )
         app.cli("registry", "logout", images.host)
 
         piped("hunter2", "docker", "login", "-u", "robot", "--password-stdin", images.host)
