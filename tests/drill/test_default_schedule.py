@@ -106,7 +106,7 @@ def test_a_run_whose_agent_stops_is_not_repeated(site):
 def test_a_rollback_does_not_run_the_old_migration(site):
     with site.step("Update", outage=True):
         site.change_code()
-        site.laptop.type_in(site.up_command)
+        site.laptop.type_in(f"env -u NOMADPY_MONITOR {site.up_command}")
     with site.step("Roll back", outage=True):
         site.nomadpy("stack rollback notes")
         site.release = "1"
