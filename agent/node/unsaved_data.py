@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from nomadpy.agent.drivers.base import Driver, DriverError, ListsChanges
 from nomadpy.agent.hooks.base import HookedTask, HookState, TaskHook
-from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, is_converted
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, UNSAVED_DATA_TEXT, is_converted
 from nomadpy.runtime import logs
 from nomadpy.runtime.printable import one_line
 
@@ -65,7 +65,5 @@ def _describe(subject: HookedTask, changed: list[str]) -> str:
     for path in data_directories(changed)[:3]:
         volume = f'add a volume such as "{name}-{posixpath.basename(path)}:{path}"'
         advice = "move it to a directory with a volume" if path == "/" else volume
-        sentences.append(
-            f"It seems to keep data in {path}, which a deployment discards: save the data, and {advice}."
-        )
+        sentences.append(f"{UNSAVED_DATA_TEXT.format(path)}: save the data, and {advice}.")
     return one_line(" ".join(sentences))[:1000]

@@ -6,6 +6,7 @@ import contextlib
 import json
 import math
 import posixpath
+import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -19,12 +20,14 @@ from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY
 from nomadpy.importers.model import identifier
 from nomadpy.importers.stack_storage import Backing, StackStorage, base_name
+from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.data_mounts import data_mounts, detached_mounts
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.allocations.written_file import WrittenFile, decode_saved, saved_path
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
+from nomadpy.models.jobs.preview import is_preview_job
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, UNSAVED_DATA_TEXT, is_converted
 from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.stacks.variables import saved_prefix
 from nomadpy.runtime.errors import InvalidRequestError
@@ -36,6 +39,7 @@ from nomadpy.stacks.release_files import imported_paths
 from nomadpy.stacks.requests import Row, live_allocations
 
 _EXEC_TIMEOUT_S = 20
+_REPORTED_DIRECTORY = re.compile(UNSAVED_DATA_TEXT.format("(.+?)"))
 
 
 class Detached(NamedTuple):
@@ -53,7 +57,7 @@ class Detached(NamedTuple):
 class Discarded(NamedTuple):
     """A directory or file with data that exists only in an allocation that is about to be replaced.
 
-    alloc_id: "" for a file that the servers have saved.
+    alloc_id: "" for a file that the servers have saved. is_unmounted: its node found it, and no mount or image declares it.
     """
 
     job: str
@@ -61,6 +65,7 @@ class Discarded(NamedTuple):
     target: str
     alloc_id: str
     is_file: bool = False
+    is_unmounted: bool = False
 
     def __str__(self) -> str:
         if not self.alloc_id:
@@ -273,14 +278,30 @@ def delete_moved_files(client: Client, state: StackState, jobs: Sequence[Job]) -
 
 def unsaved_data(allocs: Sequence[AllocationListStub]) -> list[str]:
     """Return what the nodes last reported about each task's data outside its volumes."""
-    latest = {
-        task: event.display_message
+    return list({task: text for (_, task), text in _unsaved_data_reports(allocs).items()}.values())
+
+
+def unmounted_data(client: Client, job: Job | Row) -> list[Discarded]:
+    """Return the data that nodes have found outside the volumes of a job's containers. A preview's is disposable."""
+    job = view(Job, job)
+    if not is_converted(job.meta) or is_parent(job) or is_preview_job(job.id):
+        return []
+    allocs = views(AllocationListStub, live_allocations(client, job.namespace, job.id))
+    return [
+        Discarded(job.id, task, directory, alloc_id, is_unmounted=True)
+        for (alloc_id, task), text in _unsaved_data_reports(allocs).items()
+        for directory in _REPORTED_DIRECTORY.findall(text)
+    ]
+
+
+def _unsaved_data_reports(allocs: Sequence[AllocationListStub]) -> dict[tuple[str, str], str]:
+    return {
+        (alloc.id, task): event.display_message
         for alloc in allocs
         for task, state in (alloc.task_states or {}).items()
         for event in state.events or ()
         if event.type == UNSAVED_DATA_EVENT and alloc.desired_status == "run"
     }
-    return list(latest.values())
 
 
 def _outside_volumes(

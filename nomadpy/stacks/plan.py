@@ -40,6 +40,7 @@ from nomadpy.stacks.data_changes import (
     left_behind,
     replaces_allocations,
     returns_to_earlier_data,
+    unmounted_data,
     was_edited,
 )
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
@@ -235,6 +236,8 @@ class StackPlan:
                 lines.append(
                     f"    Then mount ./DIRECTORY at {loss.target}, and add -reseed ./DIRECTORY."
                 )
+                if loss.is_unmounted:
+                    lines.append("    If it is disposable, list the path under `tmpfs`.")
         if from_files and any(isinstance(loss, Detached) for loss in losses):
             lines.append(
                 "These mounts were not edited. Check for a different variable, -env-file "
@@ -324,12 +327,15 @@ class StackPlan:
         could_keep = storage and storage.uploader and storage.creates_volumes
         if isinstance(loss, Discarded) and loss.is_file and not could_keep:
             return False
+        is_unmounted = isinstance(loss, Discarded) and loss.is_unmounted
         if storage is None:
-            return True
+            return not is_unmounted
         if isinstance(loss, Discarded):
             [job] = (job for job, _ in self.checked.plans if job.id == loss.job)
             new = mounts_of(job.job).get(loss.task, {}).get(loss.target)
-            return new is None or new.read_only or base_name(new.source) in storage.replaced
+            if new is None:
+                return not is_unmounted
+            return new.read_only or base_name(new.source) in storage.replaced
         source = loss.backing.source
         if any(base_name(name) == base_name(_volume_of(loss)) for name in storage.edited):
             return False  # A service has written to it since the conversion.
@@ -372,6 +378,7 @@ def inspect_data(
                 data.discarded.extend(
                     discarded(client, state, old, stack.storage, view(Job, job.job))
                 )
+                data.discarded.extend(unmounted_data(client, old))
     for job_id in scope.removed(state, stack):
         data.discarded.extend(discarded(client, state, state.jobs[job_id], None))
     superseded = frozenset(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 
 import msgspec
 
@@ -85,6 +85,7 @@ class Deployer:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
         self._allows_data_loss = allow_data_loss
+        self._check_late_writes(self._unverified, "No changes were made, because the services lack")
         if self._stack.volumes and not self._state.jobs:
             warn_of_empty_volumes(self._client, self._state)
         prefetch_images(self._client, self.plan)
@@ -104,6 +105,7 @@ class Deployer:
 
         def begin(record: Record) -> None:
             self._record_storage(record)
+            record.unverified = self._unverified | self.plan.superseded
             abandon_after(record, rollback_to)
             if rollback_to:
                 record.unfinished = Intent(rollback_to, tuple(job.id for job in self._stack.jobs))
@@ -115,7 +117,7 @@ class Deployer:
             seeding.fill()
             if self._stack.storage:
                 copy_backup_schedules(self._client, self._state, self._stack.storage)
-            if written := self._written_volumes():
+            if written := self._written_volumes(self.plan.superseded):
                 raise CliError(
                     f"No services were changed, because one may have written to {written} since the plan was made."
                 )
@@ -161,31 +163,45 @@ class Deployer:
             self._retire_superseded()
         return status
 
-    def _written_volumes(self) -> str:
-        """List the volumes that the plan took for copies of local files, but that are no longer known to be."""
+    @functools.cached_property
+    def _unverified(self) -> set[str]:
+        """The volumes that an interrupted or detached deployment left unchecked, and that still are not mounted."""
+        jobs = [*self._state.jobs.values(), *(job.job for job in self._stack.jobs)]
+        mounted = {source for job in jobs for source in volume_sources(job)}
+        return (self._state.record.unverified & self._state.deployed().volumes) - mounted
+
+    def _written_volumes(self, names: Set[str]) -> str:
+        """List those of these copies of local files that are no longer known to be unwritten."""
         return ", ".join(
             f'"{name}"'
-            for name in sorted(self.plan.superseded)
+            for name in sorted(names)
             if not (
                 self._allows_data_loss or holds_only_local_files(self._client, self._state, name)
             )
         )
 
-    def _retire_superseded(self) -> None:
-        """The previous instances could write until they exited."""
+    def _check_late_writes(self, names: Set[str], opening: str) -> None:
+        """Raise CliError if a previous instance wrote to one of these volumes before it exited."""
         state = self._state
-        if written := self._written_volumes():
-            previous = [str(release.number) for release in state.record.releases[-1:]]
-            words = ["-allow-data-loss", state.name, *previous]
+        if written := self._written_volumes(names):
+            # The history already has the release that an earlier command made.
+            earlier = state.record.releases[: -1 if names & self._unverified else None]
+            words = ["-allow-data-loss", state.name, *(str(row.number) for row in earlier[-1:])]
             back = format_command(
                 self._client.settings, "stack rollback", words, namespace=state.namespace
             )
             raise CliError(
-                f"The release is running, but its services lack what their previous instances may have written to {written} "
-                f"during the update. That data is kept. To return to it, run: {back}"
+                f"{opening} what their previous instances may have written to {written} during an update. "
+                "That volume and the current one are both kept. To continue without those writes, deploy with -allow-data-loss. "
+                f"To return to them, and detach any that came later, run: {back}"
             )
-        if self.plan.superseded:
-            delete_unused_generations(self._client, state, self.plan.superseded)
+
+    def _retire_superseded(self) -> None:
+        names = self.plan.superseded | self._unverified
+        self._check_late_writes(names, "The release is running, but its services lack")
+        if names:
+            self.save(lambda record: record.unverified.difference_update(names))
+            delete_unused_generations(self._client, self._state, names)
 
     def _stop_previous_writers(self) -> None:
         """A renamed database must have exited before it starts under its new name."""

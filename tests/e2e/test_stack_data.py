@@ -112,16 +112,27 @@ def test_only_the_edited_files_of_retained_releases_are_kept(app):
     assert app.sh("a", "cat /html/page") == "3"
 
 
-@pytest.mark.long
-def test_a_write_during_the_update_to_edited_files_fails_up_and_is_kept(app):
+def check_a_write_during_the_update_is_kept(app, *flags, status):
     script = "trap 'echo last > /html/dump; exit' TERM; sleep 3600 & wait"
     app.define({"a": service("./html:/html", command=["sh", "-c", script])})
     app.write("html/page", "one")
     app.cli("up")
     app.write("html/page", "two")
+    app.cli("up", *flags, status=status)
     back = re.search(r"run: nomadpy (stack rollback .*)", app.cli("up", status=1))[1]
     app.cli(*shlex.split(back))
     assert app.sh("a", "cat /html/dump") == "last"
+    app.cli("up", "-keep-volume", "./html")
+
+
+@pytest.mark.long
+def test_a_write_during_the_update_to_edited_files_fails_up_and_its_retry(app):
+    check_a_write_during_the_update_is_kept(app, status=1)
+
+
+@pytest.mark.long
+def test_a_write_during_the_update_that_nobody_followed_fails_the_next_up(app):
+    check_a_write_during_the_update_is_kept(app, "-detach", status=0)
 
 
 @pytest.mark.long
@@ -623,7 +634,10 @@ def test_a_hook_fills_an_inherited_volume_and_data_in_the_layer_is_named(app):
     assert app.cli("up", WORD="hunter2").count("seems to keep data") == 1
     [alloc] = app.allocations("a")
     app.define({"a": service("/own", post_start=[{"command": "false"}])})
-    assert "post_start command 1 exited with code 1" in app.cli("up", "-prune", status=1)
+    assert "wrote to /app, which is not in a volume" in app.cli("up", "-prune", status=1)
+    assert app.allocations("a") == [alloc]
+    output = app.cli("up", "-prune", "-allow-data-loss", status=1)
+    assert "post_start command 1 exited with code 1" in output
     assert "pre_stop command 1 exited with code 1" in app.cli("alloc", "status", alloc)
 
 

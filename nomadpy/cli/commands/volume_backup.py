@@ -227,7 +227,7 @@ def _operate(call: Call, kind: str, query: dict[str, str], success: str) -> int:
             [short(volume["ID"])],
             namespace=volume["Namespace"],
         )
-        say(f"Any files that it replaced are kept for a day. To get them back, run: {undo}")
+        say(f"Any files that it replaced are kept for a day. To undo this restore, run: {undo}")
     if kind == "backup" and (cause := volume.get("BackupWarning")):
         warn(f"Warning: the backup is not a point-in-time copy: {cause}")
     return 0

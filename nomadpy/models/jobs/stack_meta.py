@@ -14,6 +14,8 @@ MAX_GRACE_PERIOD_S = 24 * 3600
 """The limit on an imported job's `kill_timeout`, unless the operator sets `client.max_kill_timeout`."""
 UNSAVED_DATA_EVENT = "Unsaved Data"
 """The type of the task event about data outside a container's volumes."""
+UNSAVED_DATA_TEXT = "It seems to keep data in {}, which a deployment discards"
+"""Starts each sentence of that event, with a directory."""
 UPDATE_GROUP_KEY = "nomadpy_update_group"
 """The group meta key that names the services that update one at a time."""
 

@@ -177,11 +177,11 @@ def require_accepted(report: list[Finding], sources: Sources, *, is_compose: boo
     if is_compose:
         listed = json.dumps(list(dict.fromkeys([*in_files, *names])), ensure_ascii=False)
         lines += [
-            "Change these fields. To deploy them as described, set this top-level key in the Compose file:",
+            "Change these fields. To deploy without what they ask for, set this top-level key in the Compose file:",
             f"  {ACCEPT}: {listed}",
         ]
     else:
-        lines += ["Change these fields. To deploy them as described, add:", f"  {flags}"]
+        lines += ["Change these fields. To deploy without what they ask for, add:", f"  {flags}"]
     raise CliError(each_line(lines))
 
 
