@@ -143,7 +143,7 @@ def test_destination_changes_are_kept_without_overwrite(
     words = [*source(old, "later"), "-only=namespace,variable,job"]
     old.any_api.put("/v1/jobs", {"Job": job("api", group(SLEEP, count=0))}, namespace="later")
     old.any_api.put("/v1/var/key", {"Items": {"a": SECRET}}, namespace="later")
-    for flags, stopped in ((["-stopped"], True), ([], False), (["-stopped"], False)):
+    for flags, stopped in (([], True), (["-start"], False), (["-stopped"], False)):
         assert migrate(*words, *flags).status == 0
         assert new.any_api.get("/v1/job/api", namespace="later")["Stop"] is stopped
     new.any_api.delete("/v1/job/api", namespace="later")

@@ -40,14 +40,14 @@ def client(cluster):
         yield client
 
 
-def printed_by_container(client, image, data, **config):
+def printed_by_container(client, image, data, check=True, **config):
     config = {"image": image, "network_mode": "none", **config}
     client.request(
         "PUT", "/v1/jobs", {"Job": script_job(Driver="docker", User="1234", Config=config)}
     )
     run = client.call("work", payload='busybox tee "$OUT/a" <"$IN/dir/a"', inputs={"dir/a": data})
     assert client.read_output(run, "a") == data
-    return client.read_stdout(run), run.instances[0].tasks[0].stdout_problem
+    return client.read_stdout(run, check=check), run.instances[0].tasks[0].stdout_problem
 
 
 def test_a_containers_stdout_is_exact(client, image):
@@ -60,8 +60,10 @@ def test_a_containers_stdout_is_exact(client, image):
 def test_the_result_says_when_docker_may_have_changed_stdout(client, image):
     assert printed_by_container(client, image, LINE + b"\n")[0] == LINE + b"\n"
     for config in ({}, {"logging": {"type": "json-file"}}, {"logging": {"type": "none"}}):
-        stdout, problem = printed_by_container(client, image, LINE, **config)
+        stdout, problem = printed_by_container(client, image, LINE, check=False, **config)
         assert (stdout == LINE) != bool(problem), config
+    with pytest.raises(sdk.RunFailedError, match="Docker did not return the whole log"):
+        printed_by_container(client, image, LINE, logging={"type": "none"})
 
 
 @pytest.mark.parametrize("reboots", [False, True])

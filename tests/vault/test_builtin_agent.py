@@ -35,7 +35,7 @@ def agent():
 
 
 def test_only_an_acl_policy_lets_a_job_read_a_secret_and_only_in_its_namespace(agent):
-    block = {"Role": "web", "Policies": ["web"], "Namespace": "default"}
+    block = {"Role": "web", "Namespace": "default"}
     rules = 'namespace "*" { variables { path "vault/kv/web" { capabilities = ["read"] } } }'
     api = agent.api
     api.put("/v1/namespace/other", {"Name": "other"})

@@ -60,6 +60,7 @@ def dev_agent(tmp_path_factory: pytest.TempPathFactory, docker_endpoint: str) ->
     shared.mkdir()
     config = {
         "ports": {"http": http, "rpc": rpc, "serf": serf},
+        "server": {"default_scheduler_config": {"memory_oversubscription_enabled": False}},
         "client": {
             "meta": {"rack": "r1", "tier": "gold"},
             "host_volume": {"shared-data": {"path": str(shared)}},

@@ -19,6 +19,12 @@ APPEND = "printf + >> /orders; echo $(cat /orders) ${SECRET-unset}"
 
 
 @pytest.fixture
+def docker_host(private_docker):
+    """Other workers would change the inventory of a shared daemon."""
+    return private_docker.endpoint
+
+
+@pytest.fixture
 def driver(docker_host):
     return make_driver(docker_host, volumes=VolumesPolicy(enabled=True))
 
