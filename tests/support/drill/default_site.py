@@ -12,6 +12,7 @@ from jepsen_style.lab import disks
 from jepsen_style.lab.lab import running_lab
 from jepsen_style.lab.lan import GATEWAY, GATEWAY6
 
+from nomadpy.agent.drivers.docker.files.kept_containers import FILES_LABEL
 from nomadpy.demo.client import ApiError
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.drill.held_connections import HeldConnections
@@ -108,10 +109,13 @@ class DefaultSite:
         wait(lambda: states() == {"stored"}, "the cluster's copy of the database's image")
 
     def running_database_image(self):
-        """Return the image ID of the database's container, according to Docker."""
+        """Return the image ID of the database's container, according to Docker, without the layers of its own files."""
         (host,) = self.hosts_of("db")
         (container,) = host.run("docker ps -qf 'name=^db-[0-9a-f-]{36}$'").split()
-        return host.run("docker inspect -f '{{.Image}}' " + container).strip()
+        image = host.run("docker inspect -f '{{.Image}}' " + container).strip()
+        while FILES_LABEL in host.run("docker inspect -f '{{json .Config.Labels}}' " + image):
+            image = host.run("docker inspect -f '{{.Parent}}' " + image).strip()
+        return image
 
     def use_cluster_add(self):
         """Have `cluster add` set up the hosts after the first, each as a server and a client."""
