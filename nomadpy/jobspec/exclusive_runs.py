@@ -1,4 +1,4 @@
-"""Decide whether a job's parent limits how many of its runs execute at once. Pure."""
+"""Decide whether a job's parent limits how many of its runs execute concurrently. Pure."""
 
 from __future__ import annotations
 

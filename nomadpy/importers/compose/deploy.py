@@ -81,7 +81,7 @@ def _restart(service: Field, *, is_job: bool) -> tuple[bool, Restart]:
     if match[1] or (is_job and not source_field and "job" not in service["deploy"]["mode"].text()):
         return True, Restart(0)
     if match[2] and not is_job:
-        # Swarm ignores `restart`, and a server does not exit by itself.
+        # Swarm ignores `restart`, and a server is not expected to exit.
         may_finish = policy["condition"] and not any(service[key] for key in _SERVING_KEYS)
         report = source_field.blocks if may_finish else source_field.differs
         report(

@@ -29,7 +29,7 @@ def add_identity(pod: Pod, document: Field, *, is_indexed: bool) -> None:
     # A Pod's own labels and annotations can change while it runs.
     parts = [pod.spec] if kind == "Pod" else [pod.metadata, pod.spec]
     if helm_hooks(document["metadata"]):
-        # Helm creates a hook anew, so a new version of the chart runs it again.
+        # Helm recreates a hook, so a new version of the chart runs it again.
         parts.append(document["metadata"]["labels"])
     text = json.dumps([_plain(part) for part in parts], sort_keys=True)
     digest = pod.group.meta[TEMPLATE_HASH_KEY] = hashlib.sha256(text.encode()).hexdigest()[:10]
