@@ -66,6 +66,17 @@ def crash(app, name="db", index=0):
     wait(lambda: len(app.allocations(name)) == count, "the report of the restart")
 
 
+def replace_instance(app, name, index=0):
+    before = app.allocations(name)
+    app.cli("alloc", "stop", before[index])
+
+    def is_replaced():
+        current = app.allocations(name)
+        return len(current) == len(before) and before[index] not in current
+
+    wait(is_replaced, "the replacement")
+
+
 def await_copies(app):
     def states():
         return {row["Copy"] for row in app.site.api.get(f"/v1/images/stack/{app.name}")}
@@ -116,7 +127,7 @@ def test_an_unpinned_stack_is_pinned_to_the_newest_image_that_it_runs(app, regis
     app.define({"web": service(image=f"{registry.host}/web", deploy={"replicas": 2})})
     app.run(sys.executable, "-c", UP_WITHOUT_PINS, "up")
     newest = registry.publish("web", "12", created="2025-01-01T00:00:00Z")
-    crash(app, "web", 1)
+    replace_instance(app, "web", 1)
     registry.publish("web", "13", created="2026-01-01T00:00:00Z")
     containers, served = node_docker(app, "ps", "--quiet"), len(registry.requests())
 
@@ -126,6 +137,8 @@ def test_an_unpinned_stack_is_pinned_to_the_newest_image_that_it_runs(app, regis
     assert len(json.loads(app.cli("stack", "history", "-json", app.name))) == 1
     assert version(app, "web") == "11"
     crash(app, "web")
+    assert version(app, "web") == "11"
+    replace_instance(app, "web")
     assert version(app, "web") == "12"
 
     app.cli("up", "-pull")
