@@ -260,7 +260,8 @@ def test_reseeding_keeps_the_old_volume_and_ro_deploys_local_changes(app):
 
 @pytest.mark.long
 def test_job_scale_gives_new_instances_their_own_anonymous_volumes(app):
-    app.define({"a": service("/own", "./shared:/shared")})
+    volumes = {"shared": {"x-nomadpy-shared": True}}
+    app.define({"a": service("/own", "shared:/shared")}, volumes=volumes)
     app.cli("up")
     app.sh("a", "echo own > /own/row; echo shared > /shared/row")
     app.cli("job", "scale", f"{app.name}-a", "2")
