@@ -54,6 +54,7 @@ SEARCH_S = 30.0
 """How often to look for HAProxy while it is not installed, and for updates to it afterward."""
 RETRY_S = 5.0
 """The delay before a rejected configuration is tried again."""
+RELEASE_S, _POLL_S = 2.0, 0.02
 
 
 class _DesiredState(NamedTuple):
@@ -323,6 +324,8 @@ class IngressController:
             self._installed = ""
             haproxy.exits += 1
             log.warning("HAProxy exited unexpectedly", output=haproxy.last_alerts())
+        if worker is None:
+            await _until_released(await asyncio.to_thread(haproxy.bound))
         site = await asyncio.to_thread(self._site, desired, problems, is_running=worker is not None)
         if not site.http and not site.https:
             await self._stop()
@@ -487,6 +490,18 @@ def _available(
             if ":" not in address or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                 problems.append(f"cannot listen on {address} port {port}: {error.strerror}")
     return available
+
+
+async def _until_released(endpoints: set[Place]) -> None:
+    """Wait for a dying HAProxy to close its listeners, which can outlast its statistics socket."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(RELEASE_S):
+            while True:
+                problems: list[str] = []
+                _available(list(endpoints), set(), (), problems)
+                if not problems:
+                    return
+                await asyncio.sleep(_POLL_S)
 
 
 def _try_bind(address: str, port: int) -> None:

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import errno
+import itertools
 import os
 import signal
 import socket
@@ -271,3 +273,24 @@ async def test_the_worker_returns_the_memory_of_closed_connections(tmp_path, mon
             await until(returned)
         assert await node.haproxy.api.worker() == worker
         assert (await node.get(SECURE)).seen["name"] == "one"
+
+
+async def test_listeners_that_outlast_a_crash_by_a_moment_do_not_stop_the_ingress(
+    tmp_path, monkeypatch
+):
+    async with ingress_node(tmp_path) as node:
+        await node.serve(route("web", await node.instance("one")))
+        await until(lambda: node.controller._installed)
+        try_bind, attempts = controller._try_bind, itertools.count()
+
+        def bind_late(address, port):
+            if next(attempts) < 8:
+                raise OSError(errno.EADDRINUSE, "Address already in use")
+            try_bind(address, port)
+
+        monkeypatch.setattr(controller, "_try_bind", bind_late)
+        monkeypatch.setattr(controller, "log", log := mock.Mock())
+        os.kill((await node.haproxy.api.worker()).pid, signal.SIGKILL)
+        await until(lambda: mock.call("HAProxy started", version=mock.ANY) in log.info.mock_calls)
+        assert mock.call("HAProxy stopped") not in log.info.mock_calls
+        assert await node.responds(PLAIN) == 200
