@@ -210,7 +210,9 @@ async def test_an_earlier_run_is_reported_with_a_warning_at_the_callers_line(cli
             client.run(job)
             await aio.run(job)
             assert client.result(client.run(sdk.replace(job, priority=60))) == first
-    assert [warning.filename for warning in caught] == [__file__] * 3
+    # The garbage collector can add warnings about other tests' objects at any time.
+    ours = [warning for warning in caught if warning.category is sdk.NomadWarning]
+    assert [warning.filename for warning in ours] == [__file__] * 3
     assert client.result(client.run(sdk.replace(job, meta={"run": "2"}))) != first
 
 
