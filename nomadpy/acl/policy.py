@@ -111,6 +111,7 @@ NAMESPACE_CAPABILITIES = frozenset(
         "host-volume-delete",
         "host-volume-register",
         "host-volume-write",
+        "read-job-secrets",
         "sentinel-override",
     )
 )

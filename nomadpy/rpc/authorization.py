@@ -73,6 +73,7 @@ Capability = Literal[
     "namespace:read-fs",
     "namespace:read-job",
     "namespace:read-job-scaling",
+    "namespace:read-job-secrets",
     "namespace:read-logs",
     "namespace:read-scaling-policy",
     "namespace:register-job",

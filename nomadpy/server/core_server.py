@@ -70,6 +70,7 @@ from nomadpy.server.cluster.peers.quorum import Quorum
 from nomadpy.server.cluster.peers.state_check import StateCheck
 from nomadpy.server.cluster.peers.upgrade_timer import UpgradeTimer
 from nomadpy.server.cluster.snapshots.endpoints import Snapshots
+from nomadpy.server.cluster.snapshots.keys import SnapshotKeys
 from nomadpy.server.cluster.snapshots.snapshot_agent import SnapshotAgent
 from nomadpy.server.cluster.trust.distribution import TrustDistribution
 from nomadpy.server.cluster.trust.joining import Joining
@@ -243,7 +244,7 @@ class CoreServer:
         run_blocking = self.run_blocking
         self.applier = duties.add(PlanApplier(core))
         duties.add(InterruptionRecovery(core))
-        duties.add(DeploymentWatcher(core))
+        duties.add(DeploymentWatcher(core, self.services.keyring))
         duties.add(TemplateDeployments(core))
         recorder = duties.add(HealthRecorder(core, health, run_blocking))
         duties.add(Garbage(core, run_blocking, before_deleting=recorder.flush))
@@ -293,9 +294,12 @@ class CoreServer:
     def _add_operations(self) -> None:
         self.duties.add(SettingsRekey(self.core, self.services.keyring))
         self.duties.add(ClockWatch(self.core, self._replaced.set))
+        snapshot_keys = SnapshotKeys(self.services)
         self.snapshots: SnapshotAgent | None = None
         if self.settings.snapshots is not None:
-            self.snapshots = SnapshotAgent(self.core, self.settings.snapshots, self.run_blocking)
+            self.snapshots = SnapshotAgent(
+                self.core, self.settings.snapshots, self.run_blocking, snapshot_keys.recipients
+            )
             self.duties.add(self.snapshots)
             self.members.backups = self.snapshots.reports
         self.events = EventStream(self.core.store.index, max_events=self.settings.event_buffer_size)
@@ -303,7 +307,7 @@ class CoreServer:
         self.operators = Operators(self.services)
         Events(self.services, self.events, self.authenticator)
         ClusterStatuses(self.services, self.formats)
-        Snapshots(self.services, self.run_blocking)
+        Snapshots(self.services, self.run_blocking, snapshot_keys)
         self.add_endpoints(SettingsEndpoints, GrantEndpoints, UpgradeChecks, Monitor)
 
     def _add_features(self) -> None:

@@ -454,7 +454,7 @@ def test_a_rollback_does_not_revert_a_release_variable_that_was_edited(app):
     assert path in app.cli("stack", "rollback", app.name, status=1)
 
 
-def viewer_sees(app, name):
+def stored_in_job(app, name):
     job, api = f"/v1/job/{app.name}-{name}", app.site.api
     allocs = [
         api.get(f"/v1/allocation/{alloc['ID']}")
@@ -487,12 +487,12 @@ def test_values_from_outside_the_file_reach_only_the_container(app):
     printed += app.cli("stack", "rollback", app.name)
     assert "hunter2" in app.cli("stack", "run", app.name, "b", "env")
     assert "KEY: hunter2" in app.cli("export", "compose", f"{app.name}-b")
-    assert "visible" in viewer_sees(app, "a")
-    assert "hunter" not in printed + viewer_sees(app, "a") + viewer_sees(app, "b")
+    assert "visible" in stored_in_job(app, "a")
+    assert "hunter" not in printed + stored_in_job(app, "a") + stored_in_job(app, "b")
 
 
 @pytest.mark.long
-def test_plain_values_are_reported_cause_no_restart_and_can_be_cleared(app):
+def test_plain_values_cause_no_restart_and_move_at_the_next_update(app):
     rules = 'namespace "default" {\npolicy = "write"\nvariables {\npath "*" { capabilities = ["read"] }\n}\n}'
     app.site.api.put("/v1/acl/policy/reader", {"Name": "reader", "Rules": rules})
     token = app.site.api.put("/v1/acl/token", {"Type": "client", "Policies": ["reader"]})[
@@ -502,14 +502,13 @@ def test_plain_values_are_reported_cause_no_restart_and_can_be_cleared(app):
     app.write(".env", "KEY=hunter1")
     assert "cannot read and write" in app.cli("up", NOMAD_TOKEN=token)
     running = app.allocations("a")
-    printed = app.cli("up")
+    assert "would restart the service" in app.cli("up")
     assert app.allocations("a") == running
-    assert "hunter1" in viewer_sees(app, "a")
-    app.cli(*re.search(r"`nomadpy (job stop.*?)`", printed)[1].split())
-    wait(lambda: running[0] not in str(app.site.api.get("/v1/allocations")), "the purge")
-    assert "Anyone" not in app.cli("up") + app.cli("up", NOMAD_TOKEN=token)
-    assert app.sh("a", "echo $KEY") == "hunter1"
-    assert "hunter1" not in viewer_sees(app, "a")
+    assert "hunter1" in stored_in_job(app, "a")
+    app.write(".env", "KEY=hunter2")
+    assert "instead of a variable" not in app.cli("up") + app.cli("up", NOMAD_TOKEN=token)
+    assert app.sh("a", "echo $KEY") == "hunter2"
+    assert "hunter2" not in stored_in_job(app, "a")
 
 
 @pytest.mark.long

@@ -21,7 +21,7 @@ def test_every_status_matches_the_tasks_on_the_hosts():
 @pytest.mark.parametrize(
     ("module", "name", "broken", "expected"),
     [
-        (steps, "plan_revert", lambda row, _: row, "should run after"),
+        (steps, "plan_revert", lambda row, *_: row, "should run after"),
         (steps, "_verify", lambda row, _: steps.Step(row), "never finished"),
         (drafting, "one_at_a_time", lambda ordered, *_: tuple(ordered), "two members were down"),
     ],

@@ -26,7 +26,7 @@ _PREFIX = "nomadpy-context-v1:"
 # SSH options can run commands, and file paths belong to one machine, so neither is exported or imported.
 _SHARED = ("name", "address", "token", "ca_pem", "namespace", "region", "server_name", "ssh")
 _SECRETS_IN_REACH = {
-    "viewer": "A viewer can read logs, and any password that is written directly in a Compose file or job file.",
+    "viewer": "A viewer can read logs, including any password that a service prints.",
     "deployer": "A deployer can read every secret in the namespace. For branch builds, use another -namespace.",
 }
 

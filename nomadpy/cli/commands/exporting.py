@@ -14,6 +14,7 @@ from nomadpy.cli.core.output import say
 from nomadpy.cli.files import job_file
 from nomadpy.cli.files.variable_flags import VARIABLES, variables
 from nomadpy.importers.export.registry import TARGETS, export
+from nomadpy.models.user_secrets import placeholders
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.release_files import with_revealed_values
 
@@ -43,6 +44,9 @@ def _job(call: Call, name: str) -> dict[str, Any]:
         return job_file.read(name, variables(call.options)).job
     stub = find_job(call.client, name)
     path = f"/v1/job/{escaped(stub['ID'])}"
-    return with_revealed_values(
-        call.client, call.client.get(path, in_namespace(stub), doing="querying job")
-    )
+    job = call.client.get(path, in_namespace(stub), doing="querying job")
+    if placeholders(job):
+        raise CliError(
+            f'Exporting job "{stub["ID"]}" requires submit-job or read-job-secrets, because this token cannot read its values.'
+        )
+    return with_revealed_values(call.client, job)

@@ -33,8 +33,7 @@ from nomadpy.stacks.operations.services import (
         text("entrypoint", "Replace the entrypoint and the default command.", "command"),
         many(
             "env",
-            "Set an environment variable, or copy yours if there is no value. Anyone who can read "
-            "jobs can see it. Can be repeated.",
+            "Set an environment variable, or copy yours if there is no value. Can be repeated.",
             "key=value",
         ),
         Flag("read-only", "Mount the service's volumes and host paths read-only."),

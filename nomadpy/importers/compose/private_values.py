@@ -1,4 +1,4 @@
-"""Turn what a service gets from `.env`, `env_file` and the shell into secrets, so that readers of its job cannot see it.
+"""Turn what a service gets from `.env`, `env_file` and the shell into secrets, so that it is stored encrypted.
 
 A field counts if it names a variable, set or not, so the job does not depend on where a value came from.
 """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -43,7 +42,7 @@ class ValueHider:
         hides_checks = not checked or all_nodes_have(self.client, RESTORED_SECRETS)
         if not hides_checks:
             self.warn(
-                f"Variables in the health checks of {', '.join(checked)} stay readable until every node is upgraded."
+                f"Variables in the health checks of {', '.join(checked)} stay in the job until every node is upgraded."
             )
         stack = self.build(PrivateValues(hidden, hides_checks)) if hidden else plain
         # Unchanged values are already stored, so they need no write access.
@@ -63,10 +62,10 @@ class ValueHider:
         if not self._may_use(job, write=False):
             return _NO_ACCESS
         if not self.supports_releases():
-            return "hiding them requires a finalized upgrade; run `nomadpy cluster finalize`"
+            return "moving them requires a finalized upgrade; run `nomadpy cluster finalize`"
         is_running = self._was_plain(job) and self.deployed[job.id].status != "dead"
         if is_running and not self.is_replaced(job):
-            return "hiding them would restart the service; its next update does that"
+            return "moving them would restart the service; its next update does that"
         return ""
 
     def _was_plain(self, job: JobText) -> bool:
@@ -92,12 +91,6 @@ class ValueHider:
         for obstacle in dict.fromkeys(filter(None, obstacles.values())):
             names = ", ".join(job.id for job in jobs if obstacles[job.id] == obstacle)
             self.warn(
-                f"Anyone who can read {names} sees the values from .env, env_file and the shell, because {obstacle}."
-            )
-        if exposed := [job for job in jobs if self._was_plain(job)]:
-            words = shlex.join([f"-namespace={exposed[0].namespace}", *(job.id for job in exposed)])
-            self.warn(
-                "Earlier job versions may show such values, so change any passwords among them. To delete those versions, "
-                f"which restarts the services and keeps their volumes, run `nomadpy job stop -purge {words}`, "
-                "and deploy again once they have stopped."
+                f"The values from .env, env_file and the shell are stored in {names} instead of a variable, because {obstacle}. "
+                "Viewers cannot read them, but they are not encrypted on the servers' disks."
             )

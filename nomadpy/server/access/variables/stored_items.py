@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import functools
+from collections.abc import Callable, Mapping
 
 from nomadpy.pki.keyring import Keyring
-from nomadpy.runtime.errors import NotFoundError
+from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.state.reads import Reads
 
 
@@ -18,3 +19,16 @@ def stored_items(reads: Reads, keyring: Keyring, namespace: str, path: str) -> M
     if root is None:
         raise NotFoundError(f'the key of variable "{path}" is missing')
     return keyring.decrypt(keyring.open(root), namespace, path, variable.sealed)
+
+
+def variable_reader(reads: Reads, keyring: Keyring) -> Callable[[str, str], Mapping[str, str]]:
+    """Return `stored_items` as a function of a namespace and a path. A variable that cannot be decrypted has no items."""
+
+    @functools.cache
+    def read(namespace: str, path: str) -> Mapping[str, str]:
+        try:
+            return stored_items(reads, keyring, namespace, path)
+        except NomadError:
+            return {}
+
+    return read

@@ -40,6 +40,7 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.access.variables.endpoints import path_error
+from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.applications.releases.baseline import with_baseline
 from nomadpy.server.applications.releases.drafting import draft, numbered, with_overlapped
 from nomadpy.server.applications.releases.plain_volumes import with_plain_volumes
@@ -49,7 +50,9 @@ from nomadpy.server.applications.releases.reverting import forecast_revert
 from nomadpy.server.applications.releases.steps import start_jobs
 from nomadpy.server.applications.releases.writes import command_for
 from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.workloads.deployments.replaced_secrets import ReadVariable
 from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.server.workloads.jobs.writes import JobWrites, single
 from nomadpy.server.workloads.scheduling.trial_state import with_job
@@ -75,7 +78,7 @@ class Releases:
         services.router.register(methods.GET, self.get)
         services.router.register(methods.LIST, self.list)
 
-    async def get(self, _: CallContext, request: calls.Read) -> Answer:
+    async def get(self, context: CallContext, request: calls.Read) -> Answer:
         """Return one release."""
 
         def find(state: Snapshot) -> StackRelease | None:
@@ -85,10 +88,15 @@ class Releases:
             )
 
         return await self._services.queries.row(
-            request.options, RELEASES.name, find, missing="release not found", key=request.id
+            request.options,
+            RELEASES.name,
+            find,
+            missing="release not found",
+            key=request.id,
+            show=SecretsView(context.principal.rights).show,
         )
 
-    async def list(self, _: CallContext, request: calls.Read) -> Answer:
+    async def list(self, context: CallContext, request: calls.Read) -> Answer:
         """List the releases of a namespace or of one of its stacks, newest first. Scalings are left out."""
         namespace = request.options.namespace
         stack = request.flags.get("stack")
@@ -100,7 +108,7 @@ class Releases:
                 else values(state.rows(RELEASES))
             )
             listed = [
-                row.release
+                SecretsView(context.principal.rights).show(row.release)
                 for row in rows
                 if row.release.namespace == namespace and not row.release.is_scaling
             ]
@@ -164,12 +172,13 @@ class Releases:
             row = await self._with_admitted_fallbacks(context, row, state)
             row = await with_plain_volumes(self._services, row, state)
             record = None if request.dry_run else editor.write()
+        variables = variable_reader(state, self._services.keyring)
         if request.dry_run:
-            return written(_forecast(row, state, warnings))
+            return written(_forecast(row, state, variables, warnings))
         if not request.ignore_requests:
             row = await with_baseline(self._services, row, previous)
         health = functools.partial(health_cache(self._services).of, state)
-        step = start_jobs(row, Observed(state, core.clock.now_ns(), health))
+        step = start_jobs(row, Observed(state, core.clock.now_ns(), health, variables))
         applied = await core.propose(command_for(core, state, step, record), request_id=request_id)
         stored = core.snapshot().rows(RELEASES).get(applied.value) or row
         return written(ReleaseResponse(release=stored.release, warnings=warnings), applied.index)
@@ -228,10 +237,12 @@ class Releases:
         return replace(fallback, obstacle=obstacle)
 
 
-def _forecast(row: StoredRelease, state: Snapshot, warnings: dict[str, str]) -> ReleaseResponse:
+def _forecast(
+    row: StoredRelease, state: Snapshot, variables: ReadVariable, warnings: dict[str, str]
+) -> ReleaseResponse:
     if obstacle := row.fallback.obstacle:
         return ReleaseResponse(warnings=warnings, revert_obstacle=obstacle)
-    return ReleaseResponse(warnings=warnings, not_reverted=forecast_revert(row, state))
+    return ReleaseResponse(warnings=warnings, not_reverted=forecast_revert(row, state, variables))
 
 
 def _check(request: ReleaseSubmit) -> None:

@@ -18,6 +18,7 @@ from nomadpy.runtime.errors import (
     ValidationError,
 )
 from nomadpy.runtime.event_loop.notifier import wait_at_most
+from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.applications.releases.evidence import EvidenceCollector
 from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor
@@ -121,7 +122,8 @@ class ReleaseKeeper(Duty):
         if state.rows(RELEASES).get(row.release.id) is not row:
             return True
         health = functools.partial(health_cache(self._services).of, state)
-        observed = Observed(state, self._core.clock.now_ns(), health, evidence)
+        variables = variable_reader(state, self._services.keyring)
+        observed = Observed(state, self._core.clock.now_ns(), health, variables, evidence)
         step = next_step(row, observed)
         if step.row == row:
             return False

@@ -30,6 +30,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.dependencies import Dependencies
 from nomadpy.server.applications.releases.judging import Evidence
 from nomadpy.server.workloads.deployments.progress import is_healthy
+from nomadpy.server.workloads.deployments.replaced_secrets import ReadVariable
 from nomadpy.state.engine.snapshot import Snapshot
 
 _OLD_MIGRATION_RESTARTS = 2
@@ -42,6 +43,7 @@ class Observed(NamedTuple):
     state: Snapshot
     now_ns: int
     health: Callable[[Job], JobHealth]
+    read_variable: ReadVariable
     evidence: Evidence = Evidence()
 
 

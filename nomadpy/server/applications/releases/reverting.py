@@ -22,6 +22,7 @@ from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import ServiceRollout, StagedJob, StoredRelease
 from nomadpy.server.applications.releases.ordering import one_at_a_time
 from nomadpy.server.applications.releases.roles import own_data
+from nomadpy.server.workloads.deployments.replaced_secrets import ReadVariable, revert_obstacle
 from nomadpy.state.engine.snapshot import Snapshot
 
 
@@ -32,7 +33,7 @@ class _Stay(NamedTuple):
     is_optional: bool = False
 
 
-def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
+def plan_revert(row: StoredRelease, state: Snapshot, read_variable: ReadVariable) -> StoredRelease:
     """Return a failed release with its reverts, and with a note for each job that stays."""
     release = row.release
     fallback = row.fallback
@@ -48,7 +49,7 @@ def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
         if step.job_id in fallback.digests and step.job_id in jobs
         if step.index or job_digest(jobs[step.job_id]) != fallback.digests[step.job_id]
     ]
-    targets, notes = _targets(row, steps, jobs, state)
+    targets, notes = _targets(row, steps, jobs, state, read_variable)
     reverts = [
         ServiceRollout(
             job_id=step.job_id,
@@ -75,7 +76,9 @@ def plan_revert(row: StoredRelease, state: Snapshot) -> StoredRelease:
     return replace(row, staged=staged)
 
 
-def forecast_revert(row: StoredRelease, state: Snapshot) -> dict[str, str]:
+def forecast_revert(
+    row: StoredRelease, state: Snapshot, read_variable: ReadVariable
+) -> dict[str, str]:
     """Return why each job of a drafted release would stay if it failed after starting, and how to change that."""
     jobs = {job.id: job for job in _replacements(row)}
     earlier = {job.id: _version(state, job, row.fallback.digests[job.id]) for job in jobs.values()}
@@ -83,6 +86,7 @@ def forecast_revert(row: StoredRelease, state: Snapshot) -> dict[str, str]:
         list(jobs.values()),
         earlier,
         state,
+        read_variable,
         _plain_volumes(row),
         may_have_run=lambda _job, _old: True,
     )
@@ -125,7 +129,11 @@ def _with_remedy(stay: _Stay, job: Job) -> str:
 
 
 def _targets(
-    row: StoredRelease, steps: Sequence[ServiceRollout], jobs: dict[str, Job], state: Snapshot
+    row: StoredRelease,
+    steps: Sequence[ServiceRollout],
+    jobs: dict[str, Job],
+    state: Snapshot,
+    read_variable: ReadVariable,
 ) -> tuple[dict[str, Job], list[str]]:
     """Return the version to register for each job that goes back, and the notes."""
     digests = row.fallback.digests
@@ -136,7 +144,7 @@ def _targets(
         jobs[step.job_id] for step in steps if not step.is_migration and digests[step.job_id]
     ]
     may_have_run = partial(_may_have_run, state=state)
-    staying = _staying(services, earlier, state, _plain_volumes(row), may_have_run)
+    staying = _staying(services, earlier, state, read_variable, _plain_volumes(row), may_have_run)
     notes = [
         f'"{job_id}" was not reverted, because {stay.reason}.' for job_id, stay in staying.items()
     ]
@@ -179,6 +187,7 @@ def _staying(
     services: list[Job],
     earlier: dict[str, Job | None],
     state: Snapshot,
+    read_variable: ReadVariable,
     plain_volumes: Collection[str],
     may_have_run: Callable[[Job, Job], bool],
 ) -> dict[str, _Stay]:
@@ -186,7 +195,11 @@ def _staying(
     reasons = {
         job.id: stay
         for job in services
-        if (stay := _why_stay(job, earlier[job.id], state, plain_volumes, may_have_run))
+        if (
+            stay := _why_stay(
+                job, earlier[job.id], state, read_variable, plain_volumes, may_have_run
+            )
+        )
     }
     # A worker must keep matching the web service that it was built with.
     holders = {
@@ -207,6 +220,7 @@ def _why_stay(
     job: Job,
     old: Job | None,
     state: Snapshot,
+    read_variable: ReadVariable,
     plain_volumes: Collection[str],
     may_have_run: Callable[[Job, Job], bool],
 ) -> _Stay | None:
@@ -214,6 +228,8 @@ def _why_stay(
         return _Stay("its earlier version has been purged")
     if job_digest(job) == job_digest(old):
         return None
+    if obstacle := revert_obstacle(old, job, read_variable):
+        return _Stay(obstacle)
     if _is_paused_on_failure(job):
         setting = (
             "failure_action is not rollback"

@@ -26,6 +26,7 @@ from nomadpy.rpc.methods import releases as methods
 from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
 from nomadpy.server.applications.releases.endpoints import origin_of
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.workloads.jobs.count_changes import group_to_scale, scale_group, with_count
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.state.engine.snapshot import Snapshot
@@ -70,7 +71,8 @@ class StackScaling:
         row = StoredRelease(release=release)
         applied = await core.propose(ReleaseWrite(row=row, replaces=0), request_id=request_id)
         stored = core.snapshot().rows(RELEASES).get(applied.value) or row
-        return written(ReleaseResponse(release=stored.release, warnings=warnings), applied.index)
+        shown = SecretsView(context.principal.rights).show(stored.release)
+        return written(ReleaseResponse(release=shown, warnings=warnings), applied.index)
 
     async def _apply(
         self, context: CallContext, change: JobScale

@@ -141,7 +141,7 @@ def _fail_after_revert(
 
 
 def _revert(row: StoredRelease, observed: Observed) -> Step:
-    row = plan_revert(row, observed.state)
+    row = plan_revert(row, observed.state, observed.read_variable)
     if row.release.phase != "revert":
         return Step(row)
     # Otherwise, a job whose revert fails would revert itself again, to the version that failed first.

@@ -28,9 +28,11 @@ from nomadpy.runtime.errors import (
     UnsupportedError,
 )
 from nomadpy.server.access.identity.authenticate import Authenticator
+from nomadpy.server.cluster.events.from_changes import PendingEvent
 from nomadpy.server.cluster.events.stream import EventStream, Position, View
 from nomadpy.server.cluster.events.view import is_partial, view_of
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.visibility import visible_node
 
 log = logs.get(__name__)
@@ -103,13 +105,18 @@ class Events:
         restricted = self._core.settings.restrict_service_lookups
         view = view_of(permissions, request, restrict_services=restricted)
 
-        def redact(body: bytes) -> bytes:
+        def redact(pending: PendingEvent, body: bytes) -> bytes:
+            if pending.topic == "Job":
+                secrets = SecretsView(permissions)
+                return secrets.event(body) if secrets.hides(pending.namespace) else body
+            if pending.topic != "Node":
+                return body
             event = msgspec.json.decode(body)
             node = msgspec.convert(event["Payload"]["Node"], Node)
             event["Payload"]["Node"] = visible_node(permissions, self._core.snapshot(), node)
             return msgspec.json.encode(event)
 
-        return view if permissions.management else msgspec.structs.replace(view, redact_node=redact)
+        return view if permissions.management else msgspec.structs.replace(view, redact=redact)
 
     async def _follow(
         self, principal: Principal, view: View, request: EventsRead, stream: Stream, start: _Start

@@ -65,12 +65,12 @@ class Chunk(NamedTuple):
 
 class View(msgspec.Struct, frozen=True):
     """A subscriber's event filter. Subscribers with the same `name` share chunks, and `shows` tests
-    one event. `redact_node` rewrites the JSON of a node's event.
+    one event. `redact` removes what the subscriber may not see from an event's JSON.
     """
 
     name: tuple[object, ...]
     shows: Callable[[PendingEvent], bool]
-    redact_node: Callable[[bytes], bytes] | None = None
+    redact: Callable[[PendingEvent, bytes], bytes] | None = None
 
 
 class EventStream:
@@ -213,8 +213,8 @@ class EventStream:
                 before = entry.size
                 body = entry.encoded(event)
                 self.bytes += entry.size - before
-                if view.redact_node and event.topic == "Node":
-                    body = view.redact_node(body)
+                if view.redact:
+                    body = view.redact(event, body)
                 pieces += (b"," if in_frame else b'{"Index":%d,"Events":[' % index, body)
                 size += len(body)
                 in_frame = True

@@ -17,6 +17,7 @@ from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.errors import NotFoundError, ValidationError
 from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.kernel.endpoint_base import Services, evaluations_of, written
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import encode
@@ -79,8 +80,14 @@ class NodeReads:
         """Return a node's full allocations in all readable namespaces. An unknown or malformed ID has none."""
         visible = visible_to(context, EVERYWHERE, "namespace:read-job")
         under = (ALLOCS, "node", request.id)
+        view = SecretsView(context.principal.rights)
         return await self._queries.members(
-            context, nodes.ALLOCATIONS, request, under, encode, keep=visible.shows
+            context,
+            nodes.ALLOCATIONS,
+            request,
+            under,
+            lambda alloc: encode(view.show(alloc)),
+            keep=visible.shows,
         )
 
 

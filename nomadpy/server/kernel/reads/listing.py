@@ -68,6 +68,8 @@ class Listing(Generic[T]):
         self._descending = options.reverse is not descending
         self.rows: list[Any] = []
         self.next_token = ""
+        self.redact: Callable[[object], object] = lambda obj: obj
+        """Removes what the caller may not see from an object, before the filter reads it."""
 
     def steps(self) -> Steps:
         """Build the page incrementally. `Pace` drives the steps."""
@@ -84,7 +86,7 @@ class Listing(Generic[T]):
                 compared = size = 0
                 yield None
             if matches is not None:
-                seen = obj if filter_view is None else filter_view(obj)
+                seen = self.redact(obj if filter_view is None else filter_view(obj))
                 try:
                     is_match, work = matches.weigh(seen)
                 except SlowMatchError:

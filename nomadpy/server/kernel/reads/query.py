@@ -14,13 +14,15 @@ from __future__ import annotations
 import asyncio
 import io
 import itertools
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
 from typing import Any, Protocol, TypeVar
 
 import msgspec
 
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import IndexRequest, Read
 from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import Method, Q, R
 from nomadpy.rpc.methods import servers
@@ -36,6 +38,7 @@ from nomadpy.runtime.errors import (
 from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.long_work import LongWork
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.list_pacing import Pace, Steps
 from nomadpy.server.kernel.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.kernel.reads.response_cache import (
@@ -193,6 +196,11 @@ class Queries:
         watched: Key = ("table", table) if key is None else ("table", table, key)
         return await self.answer(options, [watched], read)
 
+    def encoded(self, context: CallContext, key: Hashable, row: Job | Allocation) -> bytes:
+        """Return a whole job or allocation as the caller may see it, from the cache. key: its key in its table."""
+        view = SecretsView(context.principal.rights)
+        return self.rows.row((type(row), view.hides(row.namespace)), key, (row,), view.show)
+
     async def answer_beside(
         self,
         options: QueryOptions,
@@ -247,6 +255,7 @@ class Queries:
 
         async def make() -> Body:
             listing, array = read(snapshot), _JsonList()
+            listing.redact = SecretsView(context.principal.rights).show
             steps = listing.steps() if body_of else array.joining(listing)
             await self.pace.finish(itertools.chain(steps, then))
             if body_of is None:

@@ -20,6 +20,7 @@ from nomadpy.rpc.methods import regions
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, ValidationError
 from nomadpy.runtime.event_loop.task_owner import OneForEach
+from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
@@ -48,6 +49,7 @@ class MultiregionWatcher(Duty):
 
     def __init__(self, services: Services, peers: Peers) -> None:
         self._core = services.core
+        self._keyring = services.keyring
         self._queries = services.queries
         self._peers = peers
         self._contacts: dict[str, Contact] = {}
@@ -163,7 +165,8 @@ class MultiregionWatcher(Duty):
         if (status, description) == (deployment.status, deployment.status_description):
             return
         reverts = status == "failed" and has_auto_revert(deployment)
-        end = rollback(snapshot, deployment, description, wanted=reverts)
+        variables = variable_reader(snapshot, self._keyring)
+        end = rollback(snapshot, deployment, description, variables, wanted=reverts)
         evaluation = new_evaluations.for_deployment(
             snapshot, deployment, entropy=core.entropy, now_ns=core.clock.now_ns()
         )

@@ -33,7 +33,6 @@ from nomadpy.server.access.variables.endpoints import NO_KEY
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
-from nomadpy.server.kernel.reads.response_cache import itself
 from nomadpy.server.kernel.reads.stubs import alloc_stub
 from nomadpy.server.kernel.reads.visibility import visible_to
 from nomadpy.server.workloads.evaluations import new_evaluations
@@ -82,7 +81,7 @@ class Allocs:
 
         return await self._queries.page(context, allocs.LIST, request, ("allocs",), read)
 
-    async def get(self, _: CallContext, request: calls.Read) -> Answer:
+    async def get(self, context: CallContext, request: calls.Read) -> Answer:
         """One allocation with its job."""
         check_uuid(request.id, "alloc")
 
@@ -90,7 +89,7 @@ class Allocs:
             alloc = snapshot.alloc(request.id)
             if alloc is None:
                 return Found(index=snapshot.table_index("allocs"), missing="alloc not found")
-            body = self._queries.rows.row("alloc", alloc.id, (alloc,), itself)
+            body = self._queries.encoded(context, alloc.id, alloc)
             return Found(index=alloc.modify_index, value=body)
 
         return await self._queries.answer(request.options, [("table", "allocs", request.id)], read)

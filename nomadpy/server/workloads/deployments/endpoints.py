@@ -13,6 +13,7 @@ from nomadpy.models.statuses import DEPLOYMENT_TERMINAL, DEPLOYMENT_WAITING
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import deployments
 from nomadpy.runtime.errors import NotFoundError, ValidationError
+from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
@@ -37,6 +38,7 @@ class Deployments:
 
     def __init__(self, services: Services) -> None:
         self._core = services.core
+        self._keyring = services.keyring
         self._queries = services.queries
         register = services.router.register
         register(deployments.LIST, self.list)
@@ -99,10 +101,12 @@ class Deployments:
         deployment = self._deployment(request.id)
         if deployment.status in DEPLOYMENT_TERMINAL:
             raise ValidationError("can't fail terminal deployment")
+        snapshot = self._core.snapshot()
         end = rollback(
-            self._core.snapshot(),
+            snapshot,
             deployment,
             "Deployment marked as failed",
+            variable_reader(snapshot, self._keyring),
             wanted=has_auto_revert(deployment),
         )
         return await self._update(request, deployment, "failed", end)
@@ -152,6 +156,7 @@ class Deployments:
                 snapshot,
                 deployment,
                 FAILED_UNHEALTHY,
+                variable_reader(snapshot, self._keyring),
                 wanted=any(
                     alloc.task_group in states and states[alloc.task_group].auto_revert
                     for alloc in bad

@@ -17,6 +17,7 @@ from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.scheduler.reconcile.canaries import described
 from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_SUCCESSFUL
+from nomadpy.server.workloads.deployments.replaced_secrets import ReadVariable, revert_obstacle
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec
 from nomadpy.state.tables.port_claims import enforced_conflicts
@@ -38,7 +39,12 @@ def last_stable(snapshot: Snapshot, deployment: Deployment) -> Job | None:
 
 
 def rollback(
-    snapshot: Snapshot, deployment: Deployment, reason: str, *, wanted: bool = True
+    snapshot: Snapshot,
+    deployment: Deployment,
+    reason: str,
+    read_variable: ReadVariable,
+    *,
+    wanted: bool = True,
 ) -> Rollback:
     """Return the outcome of a deployment that fails for `reason`. `wanted` is whether a failed
     group has auto_revert.
@@ -69,6 +75,10 @@ def rollback(
         return Rollback(
             f"{reason} - not rolling back to stable job version {stable.version} as it would read the same template "
             "inputs; correct the variable, then run the job again"
+        )
+    if obstacle := revert_obstacle(stable, current, read_variable):
+        return Rollback(
+            f"{reason} - not rolling back to stable job version {stable.version} as {obstacle}"
         )
     if second_writers := writer_errors(_scaled_as(stable, current), current):
         return Rollback(

@@ -24,10 +24,12 @@ from nomadpy.models.calls.services import CanaryTraffic
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_pacing import in_steps
+from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
@@ -69,8 +71,9 @@ class DeploymentWatcher(Duty):
     name = "deployment-watcher"
     tables = ("deployments", "allocs")
 
-    def __init__(self, core: Core, traffic: Traffic | None = None) -> None:
+    def __init__(self, core: Core, keyring: Keyring, traffic: Traffic | None = None) -> None:
         self._core = core
+        self._keyring = keyring
         self.traffic = traffic or Traffic()
         self.traffic.on_canary_errors = self._review_canaries
         self._dirty: set[str] = set()
@@ -243,7 +246,8 @@ class DeploymentWatcher(Duty):
 
     async def _fail(self, snapshot: Snapshot, deployment: Deployment, verdict: Review) -> None:
         reverts = verdict.revert or is_safe_to_undo(snapshot, deployment)
-        end = rollback(snapshot, deployment, verdict.fail, wanted=reverts)
+        variables = variable_reader(snapshot, self._keyring)
+        end = rollback(snapshot, deployment, verdict.fail, variables, wanted=reverts)
         await self._core.propose(
             DeploymentUpdate(
                 deployment_id=deployment.id,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 
 import msgspec
 
@@ -15,6 +15,7 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.stubs import job_stub
@@ -70,17 +71,18 @@ async def job_list(
     health = health_cache(services)
     encoded = services.queries.rows.row
     health_of = health.of
-    stubs = {
-        cause: (("job stub", meta, cause), functools.partial(_stub, meta=meta, cause=cause))
-        for cause in (False, True)
-    }
-    may_read = functools.cache(
-        functools.partial(context.principal.rights.allows, "namespace:read-job")
-    )
+    rights = context.principal.rights
+    view = SecretsView(rights)
+
+    @functools.cache
+    def builder(namespace: str) -> tuple[Hashable, Callable[..., JobListStub]]:
+        cause = rights.allows("namespace:read-job", namespace)
+        kind = ("job stub", meta, cause, view.hides(namespace))
+        return kind, lambda *parts: view.show(_stub(*parts, meta=meta, cause=cause))
 
     def read(snapshot: Snapshot) -> Listing[Job]:
         def row(job: Job) -> bytes:
-            kind, stub = stubs[may_read(job.namespace)]
+            kind, stub = builder(job.namespace)
             summary = snapshot.job_summary(job.namespace, job.id)
             parts = (job, summary, health_of(snapshot, job))
             return encoded(kind, (job.namespace, job.id), parts, stub)

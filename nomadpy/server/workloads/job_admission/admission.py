@@ -39,6 +39,7 @@ from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
 from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
+from nomadpy.models.user_secrets import REDACTED, placeholders
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.access.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission
@@ -63,7 +64,12 @@ from nomadpy.server.workloads.job_admission.resource_settings import (
 )
 from nomadpy.server.workloads.job_admission.scaling_policies import policy_notes
 from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
-from nomadpy.server.workloads.job_admission.task_networks import isolation_warnings, network_escapes
+from nomadpy.server.workloads.job_admission.task_networks import (
+    isolation_errors,
+    isolation_warnings,
+    network_escapes,
+    with_isolated_networks,
+)
 from nomadpy.server.workloads.job_admission.teams import with_team_defaults
 from nomadpy.server.workloads.job_admission.unsupported import refused, without_effect
 from nomadpy.state.engine.snapshot import Snapshot
@@ -106,6 +112,7 @@ def admit(
     too_large = size_errors(raw)
     if too_large:
         raise ValidationError(format_errors(too_large))
+    reject_placeholders(raw)
     target_namespace = namespace or raw.get("Namespace") or DEFAULT_NAMESPACE
     raw = with_default_pool(raw, snapshot.namespace(str(target_namespace)))
     if settings.external_consul:
@@ -125,6 +132,7 @@ def admit(
     job = with_stored_run(job, previous)
     job = with_exposed_defaults(job, settings.identities)
     job, team_warnings = with_team_defaults(job, snapshot.namespace(job.namespace))
+    job = with_isolated_networks(job, previous, snapshot)
     problems = validate(
         job,
         max_priority=settings.job_max_priority,
@@ -169,6 +177,7 @@ def admit(
     strict = settings.strict_network_policy
     network_errors, network_warnings = network_escapes(job, namespace_row, strict=strict)
     broken += port_errors + [error for error in network_errors if error not in broken]
+    broken += [] if network_errors else isolation_errors(job, namespace_row, snapshot)
     broken += cycle_error(job, snapshot.job)
     for rule in rules:
         broken += rule.errors(job, submission)
@@ -214,6 +223,16 @@ def admit(
         *([restore_mode.notice(snapshot)] if restore_mode.is_restoring(snapshot) else ()),
     )
     return Admitted(job, notes)
+
+
+def reject_placeholders(document: object) -> None:
+    """Raise InvalidRequestError for a copy of a redacted job or source, which would replace the real values."""
+    if places := placeholders(document):
+        others = f" and {len(places) - 1} more" if len(places) > 1 else ""
+        raise InvalidRequestError(
+            f'the job has the placeholder "{REDACTED}" in {places[0][:200]}{others}; read it again with a '
+            "token that has submit-job or read-job-secrets, or submit its job file"
+        )
 
 
 def check_registration_enabled(snapshot: Snapshot) -> None:

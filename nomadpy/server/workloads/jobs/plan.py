@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.jobspec.data_mounts import detach_warnings
-from nomadpy.jobspec.diff import annotate, diff_jobs
+from nomadpy.jobspec.diff import annotate
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.calls import JobWrite
@@ -22,6 +22,7 @@ from nomadpy.scheduler.decision import ResizeReport
 from nomadpy.scheduler.placement.outside_load import warnings_of
 from nomadpy.scheduler.schedule import schedule
 from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.job_admission.admission import admit
 from nomadpy.server.workloads.job_admission.findings import job_findings
@@ -107,9 +108,8 @@ class JobPlan:
         if next_ns is not None:
             fields["next_periodic_launch"] = from_ns(next_ns)
         if diff:
-            fields["diff"] = annotate(
-                diff_jobs(present, job), fields.get("annotations"), resizes.groups
-            )
+            changes = SecretsView(context.principal.rights).diff(present, job)
+            fields["diff"] = annotate(changes, fields.get("annotations"), resizes.groups)
         # The job's index, or 0 for a new job. An enforced registration must pass this value.
         index = present.job_modify_index if present is not None else 0
         return written(

@@ -10,7 +10,6 @@ import msgspec
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec import releases
 from nomadpy.jobspec.data_mounts import detach_warnings
-from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.jobspec.migrations import without_old_migration
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
@@ -24,9 +23,10 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.kernel.reads.query import Found, truth
-from nomadpy.server.kernel.reads.response_cache import encode, itself
+from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.stubs import plain_stubs
 from nomadpy.server.kernel.reads.visibility import Visible, visible_to
 from nomadpy.server.workloads.deployments.waits import with_waits
@@ -88,15 +88,14 @@ class JobReads:
             meta=truth(request.flags, "meta"),
         )
 
-    async def get(self, _: CallContext, request: Read) -> Answer:
+    async def get(self, context: CallContext, request: Read) -> Answer:
         """One job."""
 
         def read(snapshot: Snapshot) -> Found:
             job = snapshot.job(request.options.namespace, request.id)
             if job is None:
                 return Found(index=snapshot.table_index("jobs"), missing="job not found")
-            key = (job.namespace, job.id)
-            body = self._queries.rows.row("job", key, (job,), itself)
+            body = self._queries.encoded(context, job_key(request), job)
             return Found(index=job.modify_index, value=body)
 
         return await self._queries.answer(
@@ -205,7 +204,7 @@ class JobReads:
             request.options, [("by", table, "job", job_key(request))], read
         )
 
-    async def versions(self, _: CallContext, request: Read) -> Answer:
+    async def versions(self, context: CallContext, request: Read) -> Answer:
         """List retained versions, newest first, with optional diffs against the previous version or
         a given version or tag.
         """
@@ -216,17 +215,21 @@ class JobReads:
             if not versions:
                 index = snapshot.table_index("job_versions")
                 return Found(index=index, missing="job versions not found")
+            view = SecretsView(context.principal.rights)
             diffs = None
             if with_diffs:
                 base = _compared_to(versions, request.flags)
                 older = versions[1:] if base is None else [base] * len(versions)
                 pairs = zip(older, versions, strict=False)
-                diffs = [diff_jobs(old, new) for old, new in pairs] or None
+                diffs = [view.diff(old, new) for old, new in pairs] or None
             index = max(version.modify_index for version in versions)
             return Found(
                 index=index,
                 value=JobVersionsResponse(
-                    versions=versions, diffs=diffs, index=index, known_leader=True
+                    versions=list(map(view.show, versions)),
+                    diffs=diffs,
+                    index=index,
+                    known_leader=True,
                 ),
             )
 
@@ -234,7 +237,7 @@ class JobReads:
             request.options, [("by", "job_versions", "job", job_key(request))], read
         )
 
-    async def _rollback_plan(self, _: CallContext, request: Read) -> Answer:
+    async def _rollback_plan(self, context: CallContext, request: Read) -> Answer:
         def read(snapshot: Snapshot) -> Found:
             versions = snapshot.job_versions(request.options.namespace, request.id)
             if not versions:
@@ -247,11 +250,12 @@ class JobReads:
                 dependents = snapshot.jobs_with_dependencies()
                 restored, warnings = without_old_migration(restored, dependents)
                 warnings += detach_warnings(current, restored)
+            view = SecretsView(context.principal.rights)
             plan = JobRollbackPlan(
                 current_version=current.version,
                 current_release_stable=any(job.stable for job in history[0]),
                 target_version=target.version if target else None,
-                diff=diff_jobs(current, restored) if restored else None,
+                diff=view.diff(current, restored) if restored else None,
                 warnings="\n".join(warnings),
             )
             return Found(index=max(job.modify_index for job in versions), value=plan)
@@ -260,7 +264,7 @@ class JobReads:
             request.options, [("by", "job_versions", "job", job_key(request))], read
         )
 
-    async def submission(self, _: CallContext, request: Read) -> Answer:
+    async def submission(self, context: CallContext, request: Read) -> Answer:
         """Return the source that a version was submitted with."""
         version = int(request.flags.get("version", "0") or 0)
 
@@ -277,7 +281,8 @@ class JobReads:
                 version=version,
                 job_modify_index=job.job_modify_index if job else 0,
             )
-            return Found(index=snapshot.table_index("job_submissions"), value=source)
+            shown = SecretsView(context.principal.rights).show(source)
+            return Found(index=snapshot.table_index("job_submissions"), value=shown)
 
         return await self._queries.answer(
             request.options, [("table", "job_submissions", (*job_key(request), version))], read

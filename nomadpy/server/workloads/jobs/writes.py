@@ -39,6 +39,7 @@ from nomadpy.server.workloads.job_admission.admission import (
     Admitted,
     admit,
     check_registration_enabled,
+    reject_placeholders,
 )
 from nomadpy.server.workloads.job_admission.findings import NODES_NOT_CHECKED, job_findings
 from nomadpy.server.workloads.job_admission.kept_extensions import with_kept_extensions
@@ -105,6 +106,7 @@ class JobWrites:
     ) -> tuple[Job, list[str]]:
         """Admit a job for registration, and return it with its warnings. Raises NomadError."""
         core = self._core
+        reject_placeholders(msgspec.to_builtins(request.submission))
         large = is_large(request.job)
         admitted = await self._admit(context, request, snapshot, core.entropy.uuid, large=large)
         findings = await self._findings(context, request, snapshot, large=large)

@@ -11,10 +11,12 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import FuzzyMatch, FuzzySearchResponse
+from nomadpy.models.user_secrets import REDACTED
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_namespaces, visible_pools, visible_to
 from nomadpy.server.workloads.search.prefix import (
@@ -110,8 +112,9 @@ def _names(
     """The names of all objects of the chosen kinds that the caller may see."""
     visible = visible_to(call, request.options, "namespace:read-job")
     if "jobs" in chosen:
+        view = SecretsView(call.principal.rights)
         for job in visible.select(snapshot.jobs):
-            yield from _names_in_job(job)
+            yield from _names_in_job(view.show(job))
     if "allocs" in chosen:
         for alloc in visible.filter(snapshot.allocs()):
             yield "allocs", alloc.name, (alloc.namespace, alloc.id)
@@ -143,5 +146,5 @@ def _names_in_job(job: Job) -> Named:
                 yield "services", service.name, task_scope
             kind, setting = _DRIVER_FIELDS.get(task.driver, ("", ""))
             value = (task.config or {}).get(setting)
-            if isinstance(value, str) and value:
+            if isinstance(value, str) and value not in ("", REDACTED):
                 yield kind, value, task_scope

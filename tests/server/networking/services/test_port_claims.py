@@ -205,7 +205,7 @@ async def test_no_revert_or_rollback_takes_back_a_port_that_another_job_has_now(
         failed = Deployment(
             id="d", namespace="default", job_id="db", job_version=1, job_create_index=created
         )
-        result = rollback(world.state, failed, "Failed")
+        result = rollback(world.state, failed, "Failed", lambda _namespace, _path: {})
         assert result.job is None
         assert "static port 5432" in result.description
 

@@ -50,7 +50,9 @@ export function Definition({ job }: JobPartProps) {
   if (!module || (!live.data && !live.error)) return <p class="quiet loading">Loading…</p>;
   const { CodeEditor } = module;
   // A job submitted through the API has no source, so show its JSON instead.
-  const source = live.data?.Source || fileOf(job);
+  const isRedacted = live.data?.Source === "<redacted>";
+  const stored = isRedacted ? "" : live.data?.Source;
+  const source = stored || fileOf(job);
   const shown = format.value === "json" ? fileOf(job) : source;
   return (
     <>
@@ -58,7 +60,8 @@ export function Definition({ job }: JobPartProps) {
         <button type="button" class="primary" onClick={() => (draft.value = { source, variables: variablesOf(live.data), version: job.Version })}>
           Edit
         </button>
-        {live.data?.Source && <Segments label="Format" options={FORMATS} value={format.value} choose={(value) => (format.value = value)} />}
+        {stored && <Segments label="Format" options={FORMATS} value={format.value} choose={(value) => (format.value = value)} />}
+        {isRedacted && <span class="hint">Your token cannot read this job's secrets, so its JSON is shown without them.</span>}
         {!live.data?.Source && <span class="hint">This job was submitted without a job file, so its JSON is shown instead.</span>}
       </div>
       <CodeEditor key={shown} source={shown} label="Job file" />
