@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import ssl
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from aiohttp import web
 
@@ -16,6 +16,9 @@ from nomadpy.api.rate_limit import ClientLimit
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.region_caller import RegionCaller
+
+if TYPE_CHECKING:
+    from nomadpy.api.audit import AuditLog
 
 MEBIBYTE = 1024 * 1024
 EXTRA_CONNECTIONS = 2000
@@ -30,6 +33,7 @@ class ApiConfig:
 
     - addresses: `host:port` (0 picks a free port) or `unix:///path`.
     - tls: None serves plain HTTP. Use CERT_REQUIRED to require client certificates, which `is_revoked` then checks.
+    - local_users: if there are any, TCP connections must come from these UIDs.
     - max_body_bytes: larger bodies get 413. 32 MiB easily fits a job and its source, and an agent can hold a hundred such
       requests.
     - max_connections_per_client: further connections from one IP address get 429. 0 is unlimited, as are Unix sockets.
@@ -43,12 +47,14 @@ class ApiConfig:
     - prometheus, metrics_require_token: whether /v1/metrics serves the Prometheus format, and whether it requires agent:read.
     - response_headers: added to every response.
     - local_names_only: rejects requests for other host names (browsers.py).
+    - plain_snapshots: serves unencrypted snapshots while the cluster has no snapshot key, as a dev agent does.
     - web_interface, web_label: whether /ui is served, and the text, background and color of its label.
     """
 
     addresses: tuple[str, ...] = ("127.0.0.1:4646",)
     tls: ssl.SSLContext | None = None
     is_revoked: Callable[[bytes], bool] = lambda _der: False
+    local_users: frozenset[int] = frozenset()
     max_body_bytes: int = 32 * MEBIBYTE
     max_connections_per_client: int = 100
     max_extra_connections: int = 0
@@ -63,14 +69,9 @@ class ApiConfig:
     metrics_require_token: bool = False
     response_headers: tuple[tuple[str, str], ...] = ()
     local_names_only: bool = False
+    plain_snapshots: bool = False
     web_interface: bool = True
     web_label: tuple[str, str, str] = ("", "", "")
-
-
-Around = Callable[
-    [web.Request, Callable[[], Awaitable[web.StreamResponse]]], Awaitable[web.StreamResponse]
-]
-"""Serves a request by calling its second argument."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -80,8 +81,7 @@ class Api:
     caller: Caller
     local: LocalNode
     config: ApiConfig
-    audit: Around | None = None
-    """Writes the audit log (audit.py); None without one."""
+    audit: AuditLog | None = None
     guard: Guard | None = None
     """Authorizes routes that make no RPC. None if tokens are not required."""
     admit: Callable[[Api, Request], Awaitable[None]] | None = None

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterable
 from pathlib import Path
 from typing import IO, Any
 
@@ -18,6 +19,10 @@ from nomadpy.runtime.errors import ConfigError, CorruptionError
 
 MAGIC = b"age-encryption.org/"
 MAX_KEY_FILE_BYTES = 64 << 10
+
+
+class WrongKeyError(CorruptionError):
+    """The file was encrypted with another key."""
 
 
 class BackupKeys:
@@ -44,6 +49,11 @@ class BackupKeys:
         if not self._identities:
             raise ConfigError(f"the backup key file {path} contains no key")
 
+    @property
+    def keys(self) -> list[str]:
+        """The keys, in the file's order."""
+        return [str(identity) for identity in self._identities]
+
     def encrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
         """Encrypt with the first key. Raises OSError."""
         import pyrage
@@ -61,7 +71,7 @@ class BackupKeys:
             pyrage.decrypt_io(source, target, self._identities)
         except (pyrage.DecryptError, OSError) as error:
             if "No matching keys" in str(error):
-                raise CorruptionError(
+                raise WrongKeyError(
                     f"no key in {self._path} decrypts it. Use the key file that the servers had when it was saved"
                 ) from error
             raise CorruptionError(
@@ -69,11 +79,68 @@ class BackupKeys:
             ) from error
 
 
-def generate_key() -> str:
-    """Return the contents of a new key file."""
+def new_key() -> str:
+    """Return a new key."""
     from pyrage import x25519
 
-    return f"# nomadpy backup key. Keep a copy outside the cluster.\n{x25519.Identity.generate()}\n"
+    return str(x25519.Identity.generate())
+
+
+def generate_key() -> str:
+    """Return the contents of a new key file."""
+    return f"# nomadpy backup key. Keep a copy outside the cluster.\n{new_key()}\n"
+
+
+def read_keys(path: Path) -> list[str]:
+    """Return the keys in a key file. Raises ConfigError."""
+    return BackupKeys(path).keys
+
+
+def recipient_of(key: str) -> str:
+    """Return a key's public half, which only encrypts. Raises ConfigError, which does not quote the key."""
+    from pyrage import IdentityError, x25519
+
+    try:
+        return str(x25519.Identity.from_str(key).to_public())
+    except IdentityError:
+        raise ConfigError("a key must be an age identity (AGE-SECRET-KEY-1...)") from None
+
+
+def is_recipient(text: str) -> bool:
+    """Return whether `text` is the public half of a key."""
+    from pyrage import RecipientError, x25519
+
+    try:
+        x25519.Recipient.from_str(text)
+    except RecipientError:
+        return False
+    return True
+
+
+def is_encrypted(file: IO[bytes]) -> bool:
+    """Return whether a file is in the age format, and rewind it."""
+    file.seek(0)
+    start = file.read(len(MAGIC))
+    file.seek(0)
+    return start == MAGIC
+
+
+def encrypt_for(recipients: Iterable[str], source: IO[bytes], target: IO[bytes]) -> None:
+    """Encrypt all of `source` into an empty file that each recipient's key opens. Raises OSError and CorruptionError."""
+    import pyrage
+
+    # The library ignores a failed last write, as on a full disk, so a throwaway key reads the result back.
+    own = new_key()
+    names = dict.fromkeys([*recipients, recipient_of(own)])
+    source.seek(0)
+    try:
+        pyrage.encrypt_io(source, target, list(map(pyrage.x25519.Recipient.from_str, names)))
+    except pyrage.EncryptError as error:
+        raise OSError(f"failed to write the encrypted snapshot: {error}") from error
+    target.seek(0)
+    with open(os.devnull, "wb") as nowhere:
+        BackupKeys(Path("memory"), own).decrypt(target, nowhere)
+    target.seek(0)
 
 
 def _read_private(path: Path) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from nomadpy.backups.encryption import BackupKeys, generate_key
+from nomadpy.backups.encryption import BackupKeys, new_key
 from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.models.cluster.backups import EncryptionKeys
 from nomadpy.runtime.entropy import Entropy
@@ -19,9 +19,7 @@ MAX_ROTATIONS = 100
 
 def first_keys(entropy: Entropy) -> EncryptionKeys:
     """Return the keys for a cluster that has none."""
-    return EncryptionKeys(
-        state_key=generate_key().split()[-1], password=entropy.token_bytes(32).hex()
-    )
+    return EncryptionKeys(state_key=new_key(), password=entropy.token_bytes(32).hex())
 
 
 def next_keys(known: list[EncryptionKeys], entropy: Entropy) -> EncryptionKeys:

@@ -1,11 +1,14 @@
 """Where `backup enable` puts everything, below s3://BUCKET/PREFIX/.
 
 state/                       Snapshots of the cluster's state, encrypted with age
-volumes/NAMESPACE/           A restic repository of host volumes
-volumes/NAMESPACE.images/    A restic repository of pushed images
+volumes/NAMESPACE.volumes/   A restic repository for each volume name, and .images for pushed images
+volumes/NAMESPACE/           Before 0.6: a restic repository of all host volumes, with the cluster's password
+volumes/NAMESPACE.images/    Before 0.6: the same for pushed images
 postgres/NAMESPACE/          A pgBackRest repository, with one stanza per database
+access/CLUSTER_ID.age        The tokens and certificates that are still valid; see access_record.py
 owner/CLUSTER_ID             The claim of the cluster that backs up here
 retired/                     Markers for lost servers and replaced keys; see retirement.py
+trash/                       What nodes have deleted or overwritten; see trash.py
 checks/                      Short-lived objects with which hosts test their access
 
 Neither restic nor pgBackRest can replace a repository's master key, so rotated keys use volumes-ID/ and postgres-ID/.
@@ -13,6 +16,8 @@ Neither restic nor pgBackRest can replace a repository's master key, so rotated 
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 import re
 from collections.abc import Iterator
 
@@ -22,7 +27,8 @@ from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.models.cluster.backups import Storage
 
 STATE, VOLUMES, POSTGRES, OWNER, CHECKS = "state", "volumes", "postgres", "owner", "checks"
-RETIRED = "retired"
+RETIRED, TRASH = "retired", "trash"
+ACCESS = "access"
 SNAPSHOT_PREFIX = "nomad"
 DEFAULT_REGION = "us-east-1"
 
@@ -101,6 +107,19 @@ def restic_repository(storage: Storage, keys_id: str = "") -> str:
     return (
         f"s3:{endpoint(storage)}/{storage.url.removeprefix('s3://')}/{for_keys(VOLUMES, keys_id)}"
     )
+
+
+def repository_path(namespace: str, volume: str) -> str:
+    """Return the path below `restic_repository` for the volumes with one name, or with "", for the namespace's images."""
+    name = volume or ".images"
+    if volume and not re.fullmatch(r"\w[\w.-]*", volume, re.ASCII):
+        name = "." + hashlib.sha256(volume.encode()).hexdigest()[:32]
+    return f"{namespace}.volumes/{name}"
+
+
+def repository_password(password: str, path: str) -> str:
+    """Return the password for a `repository_path`, which reveals nothing about any other."""
+    return hmac.digest(password.encode(), path.encode(), "sha256").hex()
 
 
 def volume_settings(storage: Storage, password: str, keys_id: str = "") -> dict[str, str]:

@@ -79,6 +79,7 @@ COMMANDS: dict[str, Entry] = {
     "backup run": Entry("backup", "run", "Back up everything now"),
     "backup status": Entry("backup", "status", "Show the last backups and tested restores"),
     "backup test": Entry("backup", "test_restores", "Restore the backups into scratch space now"),
+    "backup undelete": Entry("backup", "undelete", "Put back backups that a node deleted"),
     "backup verify": Entry("backup", "verify", "Check that a recovery file still works"),
     "chaos": Entry("chaos", "chaos", "Inject faults to test a service's resilience"),
     "completion": Entry("completion", "completion", "Print a shell completion script"),
@@ -300,6 +301,9 @@ COMMANDS: dict[str, Entry] = {
     "operator root keyring remove": Entry("operator.keyring", "remove", "Remove a root key"),
     "operator root keyring rotate": Entry("operator.keyring", "rotate", "Rotate the root key"),
     "operator snapshot inspect": Entry("operator.snapshot", "inspect", "Summarize a snapshot"),
+    "operator snapshot key": Entry(
+        "operator.snapshot", "key", "Save or replace the key of saved snapshots"
+    ),
     "operator snapshot keygen": Entry(
         "operator.snapshot_verify", "keygen", "Create a backup encryption key"
     ),

@@ -51,6 +51,7 @@ from nomadpy.daemon.gauges.proxy import ProxyGauges
 from nomadpy.daemon.gauges.tasks import TaskGauges
 from nomadpy.daemon.leader_contact import track_leader_contact
 from nomadpy.daemon.local_node import LocalNode
+from nomadpy.daemon.local_users import local_users
 from nomadpy.daemon.port_reports import PortReports
 from nomadpy.daemon.setup.audit import audit_log
 from nomadpy.daemon.setup.observability import span_exporter
@@ -119,6 +120,7 @@ class Node:
             region=config.region,
             federated=config.other_regions,
             prepare=None if config.chaos.enabled is False else self._bind_source,
+            local_users=local_users(config),
         )
         self._listen = {service: host.listen(service) for service in SERVICES}
         require_ipv6_for(self._listen["http"])
@@ -169,7 +171,7 @@ class Node:
             self._api_caller(),
             self.local,
             guard=guard,
-            audit=None if audit is None else audit.around,
+            audit=audit,
         )
         api_config = self._api_config()
         self.api = ApiServer(build_app(api_config))
@@ -345,12 +347,14 @@ class Node:
             addresses=tuple(self._listen["http"]),
             tls=self._https,
             is_revoked=self._tls.gate.is_revoked,
+            local_users=local_users(config),
             max_connections_per_client=config.limits.http_max_conns_per_client,
             max_extra_connections=0 if has_explicit_limit else EXTRA_CONNECTIONS,
             prometheus=config.telemetry.prometheus_metrics,
             metrics_require_token=config.telemetry.require_token,
             response_headers=tuple(config.http_api_response_headers.items()),
             # If it listens on other addresses, callers use names that it cannot know.
+            plain_snapshots=config.dev_mode,
             local_names_only=config.dev_mode
             and all(address.startswith(("127.", "[::1]")) for address in self._listen["http"]),
         )

@@ -5,10 +5,11 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import io
 import os
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
 from typing import IO
@@ -17,12 +18,23 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.backups.encryption import MAGIC, BackupKeys
+from nomadpy.backups.encryption import (
+    BackupKeys,
+    WrongKeyError,
+    encrypt_for,
+    is_encrypted,
+    new_key,
+    recipient_of,
+)
 from nomadpy.backups.s3 import Bucket, directory_of
 from nomadpy.config.load import load
 from nomadpy.config.model import Config
+from nomadpy.local import snapshot_keys
+from nomadpy.local.snapshot_keys import SavingKey
+from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import NomadError
-from nomadpy.state.persistence import archive
+from nomadpy.state.persistence import archive, persist
+from nomadpy.state.persistence.sharing import shareable
 
 KEY_VARIABLE = "NOMADPY_BACKUP_KEY_FILE"
 UPLOAD_S = 3600.0
@@ -52,12 +64,10 @@ class SnapshotSource:
             with self._reporting_errors():
                 file = stack.enter_context(tempfile.TemporaryFile())
                 self._copy_to(file)
-                file.seek(0)
-                self.is_encrypted = file.read(len(MAGIC)) == MAGIC
-                file.seek(0)
+                self.is_encrypted = is_encrypted(file)
                 if self.is_encrypted:
                     encrypted, file = file, stack.enter_context(tempfile.TemporaryFile())
-                    self._keys().decrypt(encrypted, file)
+                    self._decrypt(encrypted, file)
                     file.seek(0)
                 elif self.location.startswith("s3://") and self.location.endswith(".age"):
                     raise CliError(
@@ -86,11 +96,21 @@ class SnapshotSource:
         except NomadError as error:
             raise CliError(f"Error reading {self.location}: {error.message}") from error
 
-    def _keys(self) -> BackupKeys:
-        path = self._key_file or self.config.snapshot_agent.aws_storage.encryption_key_file
-        if not path:
-            raise CliError(f"{self.location} is encrypted. Pass its key file with -backup-key.")
-        return BackupKeys(Path(path))
+    def _decrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
+        if self._key_file:
+            _given_keys(Path(self._key_file)).decrypt(source, target)
+            return
+        keys = snapshot_keys.saved_keys()
+        if configured := self.config.snapshot_agent.aws_storage.encryption_key_file:
+            keys += BackupKeys(Path(configured)).keys
+        if keys:
+            with contextlib.suppress(WrongKeyError):
+                BackupKeys(Path("this machine"), "\n".join(keys)).decrypt(source, target)
+                return
+        raise CliError(
+            f"{self.location} is encrypted, and this machine does not have its key. Pass its key file or the recovery "
+            "file with -backup-key. If its cluster is running, `nomadpy operator snapshot key` fetches the key."
+        )
 
     def _copy_to(self, target: IO[bytes]) -> None:
         if not self.location.startswith("s3://"):
@@ -117,31 +137,89 @@ class SnapshotSource:
         return newest.popitem()[1]
 
 
-def save_snapshot(
-    client: Client, path: Path, *, stale: bool = False, edit: Callable[[Path], None] | None = None
-) -> None:
-    """Download and verify a snapshot, and save it atomically. edit: changes the file first. Raises CliError."""
+def _given_keys(path: Path) -> BackupKeys:
+    """Return the keys in a key file or a recovery file. Raises ConfigError."""
+    from nomadpy.backups import recovery_file
+    from nomadpy.backups.keys import state_keys
+
+    try:
+        is_json = b"{" in path.read_bytes()[:16] if path.is_file() else False
+    except OSError:  # BackupKeys explains it.
+        is_json = False
+    return state_keys(recovery_file.read(path).keys, str(path)) if is_json else BackupKeys(path)
+
+
+def save_snapshot(client: Client, path: Path, *, stale: bool = False) -> SavingKey:
+    """Download and verify a snapshot, save it encrypted and atomically, and return its key. Raises CliError."""
+    _check_is_new(path)
+    key = snapshot_keys.key_for_saving(client, stale=stale)
+    data = _download(client, key.key, stale=stale)
+    with _saving(path):
+        if not is_encrypted(io.BytesIO(data)):  # The server has an earlier version.
+            encrypted = io.BytesIO()
+            encrypt_for([recipient_of(key.key)], io.BytesIO(data), encrypted)
+            data = encrypted.getvalue()
+        _contents(data, key.key).state.close()
+        replace_file(path, data, 0o600)
+    return key
+
+
+def save_redacted_snapshot(client: Client, path: Path, *, stale: bool = False) -> None:
+    """Download a snapshot, and save it without its secrets. Raises CliError."""
+    _check_is_new(path)
+    key = new_key()
+    data = _download(client, key, stale=stale)
+    with _saving(path):
+        contents = _contents(data, key)
+    write_redacted(contents, path)
+
+
+def write_redacted(contents: archive.Contents, path: Path) -> None:
+    """Atomically write a copy that has no secrets, and is not encrypted. Closes `contents`. Raises CliError."""
+    file = io.BytesIO()
+    with _saving(path):
+        archive.write(file, contents.meta, persist.write(shareable(archive.state_of(contents))))
+        file.seek(0)
+        archive.read(file).state.close()
+        replace_file(path, file.getvalue(), 0o600)
+
+
+def _check_is_new(path: Path) -> None:
     if path.exists():
         raise CliError(f"{path} already exists. Choose another name.")
-    query = {"stale": "true" if stale else None}
+
+
+def _download(client: Client, key: str, *, stale: bool) -> bytes:
+    query = {"stale": "true" if stale else None, "recipient": recipient_of(key)}
     response = client.raw("GET", "/v1/operator/snapshot", query=query)
     if response.status != 200:
         raise client.failed(response, "saving snapshot")
     digest = base64.b64encode(hashlib.sha256(response.body).digest()).decode()
     if response.headers.get("digest") != f"sha-256={digest}":
         raise CliError("The downloaded snapshot does not match its checksum. Try again.")
-    temporary = path.with_name(f"{path.name}.{os.getpid()}.unverified")
+    return response.body
+
+
+def _contents(data: bytes, key: str) -> archive.Contents:
+    file = io.BytesIO(data)
+    if not is_encrypted(file):
+        return archive.read(file)
+    with tempfile.TemporaryFile() as plain:
+        try:
+            BackupKeys(Path("this machine"), key).decrypt(file, plain)
+        except WrongKeyError as error:
+            raise CliError(
+                "The snapshot cannot be verified, because the agent is older than the servers. Use a server's address."
+            ) from error
+        plain.seek(0)
+        return archive.read(plain)
+
+
+@contextlib.contextmanager
+def _saving(path: Path) -> Iterator[None]:
     try:
-        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            file.write(response.body)
-            file.flush()
-            os.fsync(file.fileno())
-        if edit:
-            edit(temporary)
-        with temporary.open("rb") as saved:
-            SnapshotSource(str(temporary)).check(saved).state.close()
-        temporary.rename(path)
+        yield
     except OSError as error:
-        raise CliError(f"Error saving snapshot to {path}: {error.strerror}") from error
-    finally:
-        temporary.unlink(missing_ok=True)
+        raise CliError(f"Error saving snapshot to {path}: {error.strerror or error}") from error
+    except NomadError as error:
+        raise CliError(f"Error saving snapshot to {path}: {error.message}") from error

@@ -18,13 +18,23 @@ from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 
-Step = Literal["tokens", "ca", "root-keys", "last-token", "backup-keys", "certificates", "backups"]
+Step = Literal[
+    "tokens",
+    "ca",
+    "root-keys",
+    "last-token",
+    "snapshot-key",
+    "backup-keys",
+    "certificates",
+    "backups",
+]
 
 STEPS: dict[Step, str] = {
     "tokens": "Give this machine a new token, and delete every other token",
     "ca": "Replace the CA and every agent's certificate, and delete the join tokens",
     "root-keys": "Encrypt the variables with a new root key, and delete the earlier keys",
     "last-token": "Replace this machine's token again, because the old CA's key could have revealed it",
+    "snapshot-key": "Replace the key of saved snapshots",
     "backup-keys": "Replace the backups' encryption keys",
     "certificates": "Replace the HTTPS certificates and their keys",
     "backups": "Back up everything with the new keys, and test those backups",

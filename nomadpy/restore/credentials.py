@@ -14,7 +14,7 @@ from nomadpy.api_client.client import Settings
 from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.api_client.monitoring import ca_rotation, certificate_renewals
 from nomadpy.api_client.views import view
-from nomadpy.local import backups
+from nomadpy.local import backups, snapshot_keys
 from nomadpy.models.cluster.backups import PAUSED_CHANGE_FORMAT, BackupChange, Storage
 from nomadpy.models.cluster.cluster_status import ClusterStatus
 from nomadpy.provisioning import inventory
@@ -103,6 +103,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
             "ca": self._replace_ca,
             "root-keys": self._replace_root_keys,
             "last-token": self._replace_tokens,
+            "snapshot-key": self._replace_snapshot_key,
             "backup-keys": self._replace_backup_keys,
             "certificates": self._replace_certificates,
             "backups": self._back_up,
@@ -247,6 +248,16 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
         if problem := lasting_problem(delete_earlier_keys, _REENCRYPT_S):
             raise CliError(f"{problem}. See the leader's log.")
         return []
+
+    def _replace_snapshot_key(self) -> list[str]:
+        status = snapshot_keys.read_status(self.client)
+        if status is None or not status.keys:
+            return []
+        path = snapshot_keys.set_up(self.client, status, rotate=True)
+        return [
+            f"Replace your copies of the snapshot key with {path}, and keep one outside the cluster. "
+            "The lost key still opens earlier snapshots."
+        ]
 
     def _replace_backup_keys(self) -> list[str]:
         """No recovery file ever gets the new access key along with the former encryption keys."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -11,7 +12,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.backups import recovery_file
+from nomadpy.backups import access_record, recovery_file
+from nomadpy.backups.access_record import Access, AccessRecord
 from nomadpy.backups.s3 import StoredBackup
 from nomadpy.config.addresses import split_host_port
 from nomadpy.fsm import formats
@@ -24,11 +26,13 @@ from nomadpy.models.images import images_of
 from nomadpy.models.nodes.host_volume import PENDING
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.provisioning.profile import profile_of
-from nomadpy.restore import rewrite
+from nomadpy.restore import ended_access, rewrite
 from nomadpy.restore.journal import Journal, Original, Part, is_within, timestamp
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import CorruptionError
+from nomadpy.runtime.printable import one_line
+from nomadpy.server.applications.backups.access_recorder import access_of
 from nomadpy.server.storage.backup_policy import is_member_volume
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.stacks.deployed import volume_sources
@@ -70,8 +74,15 @@ def plan_cluster(
         parts=list(parts_of(state, to_ns(meta.created))),
         network=cluster_network(state),
     )
-    if until_ns and not is_rehearsal:
-        journal.original.server_ids += _later_servers(recovery, journal)
+    later = _newest_later(recovery, until_ns)
+    if later and not is_rehearsal:
+        # Servers that joined after the chosen snapshot may have replaced all of its own.
+        known = journal.original.server_ids
+        known += [server.id for server in later.meta.servers if server.id not in known]
+    if record := _latest_access(recovery, later, now_ns, warn):
+        state, notes = ended_access.apply_record(state, record, now_ns)
+        for note in notes:
+            warn(one_line(note))
     first, file = (
         rewrite.for_new_hosts(state, now_ns=now_ns, entropy=entropy, rehearsal_ca=ca),
         io.BytesIO(),
@@ -115,17 +126,35 @@ def _newest_intact(
     return newest.contents
 
 
-def _later_servers(recovery: RecoveryFile, journal: Journal) -> list[str]:
-    """Return the servers that joined after the chosen snapshot, and may have replaced all of its own."""
+def _newest_later(recovery: RecoveryFile, until_ns: int) -> archive.Contents | None:
+    """Return the newest intact snapshot from after the time that is being restored."""
     later = [
         backup
         for backup in recovery_file.snapshots(recovery)
-        if not is_within(_time_ns(backup), journal.until_ns)
+        if not is_within(_time_ns(backup), until_ns)
     ]
     # They are not being restored, so it does not matter that some are unreadable.
     newest = next(_intact_snapshots(recovery, reversed(later), lambda _: None), None)
-    servers = newest.contents.meta.servers if newest else ()
-    return [server.id for server in servers if server.id not in journal.original.server_ids]
+    return newest.contents if newest else None
+
+
+def _latest_access(
+    recovery: RecoveryFile, later: archive.Contents | None, now_ns: int, warn: Callable[[str], None]
+) -> AccessRecord | None:
+    """Return the last that is known about who has access. For the backups of earlier releases, that is a later snapshot."""
+    fallback = None
+    if later:
+        meta, access = later.meta, access_of(archive.state_of(later))
+        fallback = AccessRecord(index=meta.index, time_ns=to_ns(meta.created), access=access)
+    try:
+        return access_record.read(recovery) or fallback
+    except CorruptionError as error:
+        warn(
+            f"The list of valid tokens is unreadable, so no token is restored: {error.message}. "
+            "Share new contexts afterward, and repeat any revocations from after the snapshot."
+        )
+    access = replace(fallback.access, tokens={}) if fallback else Access()
+    return AccessRecord(index=sys.maxsize, time_ns=now_ns, access=access)
 
 
 class _Intact(NamedTuple):

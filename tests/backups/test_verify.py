@@ -82,7 +82,7 @@ def decrypted(key_file, data):
 
 @pytest.mark.slow
 def test_the_command_verifies_an_encrypted_backup_given_both_keys(rows, key_file, tmp_path, capsys):
-    backup, kek = tmp_path / "backup", tmp_path / "kek"
+    backup, kek = tmp_path / "backup.snap.age", tmp_path / "kek"
     backup.write_bytes(encrypted(key_file, snapshot(rows).read()))
     kek.touch(0o600)
     kek.write_bytes(base64.b64encode(KEK))

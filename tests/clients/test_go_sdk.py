@@ -81,10 +81,11 @@ def test_the_go_sdk_sees_what_it_expects(
 
 @pytest.mark.parametrize("role", ["server", "client"])
 def test_streams_and_drains_work_with_certificates_through_any_node(
-    role: str, program: Path, tls_cluster: RealCluster
+    role: str, program: Path, tls_cluster: RealCluster, tmp_path: Path
 ) -> None:
     """The SDK reads logs and files from the task's own node, where it can reach that."""
     parts = ("events", "logs", "files", "exec", "drain", "snapshot")
     target = {"server": tls_cluster.servers, "client": tls_cluster.clients}[role][0]
+    tls_cluster.command(target, "operator", "snapshot", "key", str(tmp_path / "snapshots.key"))
     outputs = run(program, *parts, **tls_cluster.environment(target))
     assert outputs == {part: RESULTS[part] for part in parts}

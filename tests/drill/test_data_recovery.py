@@ -101,11 +101,13 @@ def test_a_database_survives_a_drain_a_lost_host_and_the_loss_of_all_hosts(site,
     sql(first, "insert into drill values (4)")
     nomadpy(first, "volume backup create ledger-data")
     wait(lambda: all(row["BackupTime"] for row in query(first, "image list")), "image backups")
+    nomadpy(first, "operator snapshot key snapshots.key")
     nomadpy(first, "operator snapshot save backup.snap")
     first.power_off()
     second.power_off()
     third, fourth = new_host("third"), new_host("fourth")
-    shutil.copy(first.home / "backup.snap", third.home)
+    for name in ("backup.snap", "snapshots.key"):
+        shutil.copy(first.home / name, third.home)
     started = time.monotonic()
     restore, _, log_in, recover_all = Section("how-to/repair", "Without a recovery file").steps
     type_in(fourth, printed_join_command(type_in(third, restore)))

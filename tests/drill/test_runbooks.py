@@ -230,7 +230,7 @@ def last_index(cluster, server):
     return int(cluster.api(server).get("/v1/agent/self")["stats"]["raft"]["last_log_index"])
 
 
-def recover(cluster, saved, file, examples=None, prepare=()):
+def recover(cluster, saved, files, examples=None, prepare=()):
     """Lose every server, and follow "All servers lost" on a host with a new address. saved: when the backup began."""
     defaults_path = "/etc/nomadpy/00-cluster-defaults.hcl"
     defaults = cluster.console.path(defaults_path).read_text()
@@ -238,7 +238,8 @@ def recover(cluster, saved, file, examples=None, prepare=()):
     cluster.rolled_back = (saved, time.time())
     host = cluster.new_host("server")
     host.write(defaults_path, defaults)
-    shutil.copy(file, host.home)
+    for file in files:
+        shutil.copy(file, host.home)
     type_in(host, *prepare, *Section("how-to/repair", "All servers lost").steps, examples=examples)
     cluster.adopt(host)
     cluster.wait_healthy()
@@ -248,9 +249,14 @@ def recover(cluster, saved, file, examples=None, prepare=()):
 def test_all_servers_lost(cluster):
     with cluster.runbook("All servers lost", writes_may_fail=True) as load:
         saved = time.time()
-        type_in(cluster.console, Step("backup", "nomadpy operator snapshot save backup.snap"))
+        for command in ("key snapshots.key", "save backup.snap"):
+            type_in(cluster.console, Step("backup", f"nomadpy operator snapshot {command}"))
         load.wait_until_steady()
-        recover(cluster, saved, cluster.console.home / "backup.snap")
+        recover(
+            cluster,
+            saved,
+            [cluster.console.home / name for name in ("backup.snap", "snapshots.key")],
+        )
     assert load.lost_writes()
 
 
@@ -276,8 +282,8 @@ def test_off_site_backup_and_recovery(cluster):
             restart_servers(cluster)
             type_in(cluster.console, credentials, *checks)
         with cluster.runbook("All servers lost, from S3", writes_may_fail=True):
-            source = "s3://backups/nomad-snapshot/ -backup-key backup.key"
-            recover(cluster, saved, key, {"backup.snap": source}, [credentials])
+            names = {"backup.snap": "s3://backups/nomad-snapshot/", "snapshots.key": "backup.key"}
+            recover(cluster, saved, [key], names, [credentials])
             type_in(cluster.console, *checks)
         assert all(write.ended > saved for write in earlier.lost_writes())
     cluster.server_files = {}

@@ -6,8 +6,10 @@ from pathlib import Path
 import pytest
 
 from nomadpy import __version__
+from nomadpy.api_client.config_directory import config_directory
 from nomadpy.demo.client import ApiError
 from nomadpy.fsm.formats import HIGHEST
+from nomadpy.local.snapshots import SnapshotSource
 from tests.support.real_cluster import contained, group, job, shell
 from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release
 from tests.support.waiting import wait
@@ -181,7 +183,10 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(
             with pytest.raises(ApiError, match="nomadpy cluster finalize"):
                 cluster.api.put("/v1/namespace/team", NEEDS_FORMAT_10)
         snapshot = tmp_path / "held.snap"
-        first.cli("operator", "snapshot", "save", snapshot)
+        first.cli("operator", "snapshot", "save", snapshot, NOMADPY_CONFIG_DIR=config_directory())
+        # The oldest releases cannot decrypt a snapshot.
+        with SnapshotSource(str(snapshot)).open() as decrypted:
+            snapshot.write_bytes(decrypted.read())
         cluster.check_servers(held_format)
 
         cluster.restart_client(old, version)

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Response
 from nomadpy.backups import recovery_file
+from nomadpy.backups.encryption import new_key
 from nomadpy.backups.keys import first_keys
 from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
 from nomadpy.runtime.entropy import SystemEntropy
@@ -32,6 +33,7 @@ class ScriptedCredentials(ScriptedHosts):
         self.acl_tokens = [self._token(name, name) for name in ("token", "thief", "ci")]
         self.ca, self.ca_phase, self.root_keys, self.site_key = "ca", "", [0], "site"
         self.is_enabled, self.is_lost_key_revoked = True, False
+        self.snapshot_keys = [new_key()]
         self.snapshots, self.lost = [], self.secrets()
 
     def secrets(self):
@@ -40,6 +42,7 @@ class ScriptedCredentials(ScriptedHosts):
             *(f"root-{index}" for index in self.root_keys),
             self.ca,
             self.site_key,
+            self.snapshot_keys[0],
             self.recovery.storage.secret_access_key,
             self.recovery.keys.state_key,
         }
@@ -117,6 +120,8 @@ class ScriptedCredentials(ScriptedHosts):
                 return {"Key": {"CreateIndex": number}}
             case ["operator", "keyring", "key", key_id]:
                 self.root_keys.remove(int(key_id))
+            case ["operator", "snapshot", "keys"]:
+                return super()._write(path, query, body)
             case ["ingress", "certificate", _, "renew"]:
                 self.site_key = f"site-{number}"
             case ["backup"]:

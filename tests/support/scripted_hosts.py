@@ -84,7 +84,7 @@ class ScriptedHosts:
         self.leader, self.revocations, self.volumes, self.tokens = None, [], {}, {}
         self.steps, self.silences, self.responses, self.original_servers = [], [], {}, 3
         self.acl_tokens, self.retired_servers = [], set()
-        self.log_format = 14
+        self.log_format, self.snapshot_keys = 14, []
         self.after_step = lambda _: None
         self.is_killed = False
         self._numbers, self._lock, self._now_s = itertools.count(1), threading.RLock(), 0.0
@@ -374,10 +374,10 @@ class ScriptedHosts:
                 "Upgrade": {"State": "finalized", "LogFormat": self.log_format},
             },
             "job/web/health": {"State": "healthy"},
-            "network/exposure": {"PublicNodes": []},
             "network/status": {"Config": {}, "Nodes": []},
             "nodes": nodes,
             "operator/autopilot/health": {"Servers": servers},
+            "operator/snapshot/keys": {"ClusterID": "c", "Keys": self.snapshot_keys},
             "status/leader": self.leader.address,
             "volumes": [
                 row
@@ -437,6 +437,8 @@ class ScriptedHosts:
                 return self.acl_tokens[-1]
             case ["backup", "retired-servers"]:
                 self.retired_servers.update(body["ServerIDs"])
+            case ["operator", "snapshot", "keys"]:
+                self.snapshot_keys = body["Keys"] + self.snapshot_keys
             case ["cluster", "revoke"]:
                 self._revoke(by_id[body["Node"]])
                 return {"Revoked": [{"Kind": "client", "ID": body["Node"]}], "Warnings": []}

@@ -27,8 +27,10 @@ from unittest import mock
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from nomadpy.api_client.client import Client, Settings
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
+from nomadpy.local.snapshots import SnapshotSource, save_snapshot
 from nomadpy.models.stacks.variables import saved_prefix
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
@@ -430,11 +432,11 @@ def main() -> None:
             (data.parent / "told.json").write_text(
                 json.dumps(settled_state(api), indent=1, sort_keys=True)
             )
-            request = urllib.request.Request(
-                f"http://{api.address}/v1/operator/snapshot", headers={"X-Nomad-Token": TOKEN}
-            )
-            with urllib.request.urlopen(request) as saved:
-                (data.parent / "saved.snap").write_bytes(saved.read())
+            with tempfile.TemporaryDirectory() as scratch:
+                client = Client(Settings(address=f"http://{api.address}", token=TOKEN))
+                save_snapshot(client, encrypted := Path(scratch, "saved.snap"))
+                with SnapshotSource(str(encrypted)).open() as saved:
+                    (data.parent / "saved.snap").write_bytes(saved.read())
         # As after a reboot, the volume is no longer mounted.
         for mount in (*data.glob("csi/*/per-alloc/*/mount"), *data.glob("csi/*/staging/*")):
             subprocess.run(["umount", mount], check=True)

@@ -44,7 +44,9 @@ async def test_a_volume_backup_restores(recorded):
 @pytest.mark.slow
 def test_the_recorded_contexts_read_the_stacks_releases(recorded):
     with site(recorded) as (host, cli):
-        host.set_up("init", "-restore", recorded / "saved.snap")
+        host.set_up(
+            "init", "-restore", recorded / "saved.snap", NOMADPY_CONFIG_DIR=str(recorded / "laptop")
+        )
         cli("context", "import", "-name=ci", recorded / "ci.context")
         history = json.loads(cli("stack", "history", "-json", "notes"))
         assert not changed_fields(json.loads((recorded / "history.json").read_text()), history)
@@ -54,7 +56,13 @@ def test_the_recorded_contexts_read_the_stacks_releases(recorded):
 @pytest.mark.long
 def test_the_stack_is_recovered_rolled_back_and_updated_on_a_new_host(recorded):
     with site(recorded) as (host, cli):
-        host.set_up("init", "-restore", recorded / "saved.snap", "-all-hosts-lost")
+        host.set_up(
+            "init",
+            "-restore",
+            recorded / "saved.snap",
+            "-all-hosts-lost",
+            NOMADPY_CONFIG_DIR=str(recorded / "laptop"),
+        )
 
         def contents():
             script = "/busybox cat /data/rows /conf/edition; echo $EDITION $DB_PASSWORD"

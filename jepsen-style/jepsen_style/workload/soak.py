@@ -7,6 +7,7 @@ import io
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
 import msgspec
@@ -17,6 +18,7 @@ from jepsen_style.footprint import footprint
 from jepsen_style.workload import soak_site
 from jepsen_style.workload.leaks import BRIDGE, SHORT, Leaks
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES
+from nomadpy.backups.encryption import BackupKeys, new_key, recipient_of
 from nomadpy.faults.checkers.cluster.convergence import (
     ClusterState,
     JobState,
@@ -307,7 +309,13 @@ class Soak(Leaks):
         """Garbage collect, then count the rows in a snapshot, which includes tables that the API does not list."""
         self.clean(client)
         client.send("PUT", "/v1/system/gc")
-        contents = archive.read(io.BytesIO(client.send("GET", "/v1/operator/snapshot").raw))
+        key = new_key()
+        saved = client.send(
+            "GET", "/v1/operator/snapshot", query={"recipient": recipient_of(key)}
+        ).raw
+        plain = io.BytesIO()
+        BackupKeys(Path("the soak test"), key).decrypt(io.BytesIO(saved), plain)
+        contents = archive.read(io.BytesIO(plain.getvalue()))
         contents.state.close()
         return contents.counts
 

@@ -20,9 +20,10 @@ from nomadpy.api.request import (
     write_options,
 )
 from nomadpy.api.response import body_response, write_response
-from nomadpy.api.rpc_handlers import read, reader
+from nomadpy.api.rpc_handlers import read, reader, upserter
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.snapshot_keys import SnapshotKeyList, SnapshotKeysWrite
 from nomadpy.rpc.methods import keyring, operator
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -55,12 +56,17 @@ def _one_server(request: Request) -> dict[str, str]:
 
 async def snapshot_save(api: Api, request: web.Request) -> web.StreamResponse:
     """GET /v1/operator/snapshot: the archive, with its digest and index in the head."""
-    call = calls.Read(options=query_options(api, request))
+    own_flags = flags(request, words=("recipient",))
+    if api.other_region or not api.config.plain_snapshots:
+        own_flags["needs_key"] = "true"
+    call = calls.Read(options=query_options(api, request), flags=own_flags)
     async with api.caller.open(operator.SNAPSHOT_SAVE, call) as stream:
         head = msgspec.json.decode(await stream.receive() or b"", type=_SnapshotHead)
         response = web.StreamResponse(
             headers={
-                "Content-Type": "application/x-gzip",
+                "Content-Type": "application/octet-stream"
+                if head.encrypted
+                else "application/x-gzip",
                 "Content-Disposition": "attachment",
                 "Content-Length": str(head.size),
                 "Digest": head.digest,
@@ -185,6 +191,7 @@ class _SnapshotHead(msgspec.Struct, rename="pascal"):
     index: int
     size: int
     digest: str
+    encrypted: bool = False
 
 
 class _Health(msgspec.Struct):
@@ -203,12 +210,22 @@ def _cas(request: Request) -> int | None:
     return cas
 
 
+_add_snapshot_keys = upserter(
+    operator.ADD_SNAPSHOT_KEYS,
+    SnapshotKeyList,
+    lambda body, options: SnapshotKeysWrite(added=body, options=options),
+    key="",
+    mismatch="",
+)
+
 ROUTES = [
     Route("GET", "/v1/operator/raft/configuration", reader(operator.RAFT_CONFIGURATION)),
     Route("DELETE", "/v1/operator/raft/peer", raft_remove_peer),
     Route("PUT POST", "/v1/operator/raft/transfer-leadership", raft_transfer_leadership),
     StreamRoute("GET", "/v1/operator/snapshot", snapshot_save),
     Route("PUT POST", "/v1/operator/snapshot", snapshot_restore),
+    Route("GET", "/v1/operator/snapshot/keys", reader(operator.SNAPSHOT_KEYS)),
+    Route("PUT POST", "/v1/operator/snapshot/keys", _add_snapshot_keys),
     Route("GET", "/v1/operator/autopilot/configuration", reader(operator.AUTOPILOT_CONFIGURATION)),
     Route("PUT", "/v1/operator/autopilot/configuration", set_autopilot_configuration),
     Route("GET", "/v1/operator/autopilot/health", autopilot_health),

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from nomadpy.agent.overlay.host import networks_in_use, policy_routes
-from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.config.addresses import split_host_port
@@ -55,14 +54,11 @@ _ADDRESS_LINE = re.compile(r"^export NOMAD_ADDR='?https://([\d.]+|\[.*\]):\d+'?$
 
 def create_cluster(
     machine: Machine, progress: Progress, *, as_service: bool, backup: Backup | None = None
-) -> Client | None:
-    """Start the first server of a new cluster, or of the cluster in `backup`, and report the next steps.
-
-    Returns an administrator's client if the cluster is new.
-    """
+) -> None:
+    """Start the first server of a new cluster, or of the cluster in `backup`, and report the next steps."""
     if backup is None and (known := member(machine)) is not None:
         _resume(known, progress, requested=machine, as_service=as_service)
-        return None
+        return
     plan = Plan(machine, progress)
     machine = plan.machine
     if not machine.server:
@@ -101,12 +97,12 @@ def create_cluster(
         report_network(client, None, _NETWORK_WAIT_S)
         if not os.environ.get("NOMADPY_SETUP_OVER_SSH"):
             _report_created(node, secret, progress, as_service=as_service)
-        return client
+        return
     if backup.hosts_lost and backup.has_volumes and backup.admin_token and machine.client:
         _wait_for_own_node(node, secret, progress)
     _report_restored(node, backup, progress, as_service=as_service)
-    progress.warn(backup.revocation_warning)
-    return None
+    if backup.revocation_warning:
+        progress.warn(backup.revocation_warning)
 
 
 def initial_ranges(plan: Plan, backup: Backup | None = None) -> dict[str, str | int]:

@@ -64,7 +64,9 @@ class Backup:
         self.has_volumes = any(True for _ in state.host_volumes())
         self._nodes = {node.id: node.name for node in state.nodes() if node.status != "down"}
         self.created = contents.meta.created
-        self.revocation_warning = new_cluster_warning(state, self.created)
+        # `cluster restore` has already applied the later revocations.
+        is_current = restore_mode.is_restoring(state)
+        self.revocation_warning = "" if is_current else new_cluster_warning(state, self.created)
         self._saved_by = contents.meta.by
         self.region = self._saved_by.rpartition(".")[2] or "global"
         self.server_hosts = [split_host_port(server.address)[0] for server in contents.meta.servers]

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from nomadpy.api_client import contexts
 from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import CliError
+from nomadpy.local import snapshot_keys
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.features import enable_acme, report_network
 from nomadpy.provisioning.inventory import Login
@@ -145,6 +146,7 @@ class Init(Operation[InitOptions]):
             checks_token=bool(plan.setups[0].host.agent),
         )
         client = self.connect(context.settings())
+        snapshot_keys.provide(client)
         if plan.acme_email:
             enable_acme(client, plan.acme_email)
         if others:

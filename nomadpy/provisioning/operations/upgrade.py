@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
@@ -14,9 +13,10 @@ from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.fsm.formats import HIGHEST
+from nomadpy.local import snapshot_keys
 from nomadpy.local.snapshots import save_snapshot
 from nomadpy.models.cluster.cluster_status import ClusterStatus, ServerStatus
-from nomadpy.provisioning import inventory
+from nomadpy.provisioning import inventory, upgrade_snapshots
 from nomadpy.provisioning.changed_behavior import describe_changes, running_jobs
 from nomadpy.provisioning.host import packages
 from nomadpy.provisioning.inventory import Member
@@ -71,9 +71,7 @@ class UpgradePlan(NamedTuple):
     def describe(self) -> list[str]:
         """Return the plan's lines."""
         version, bundle = self.target
-        lines = [
-            "Save a snapshot on this machine. It has the cluster's secrets, and stays until you delete it"
-        ]
+        lines = ["Save an encrypted snapshot on this machine, until the upgrade is finalized"]
         if bundle:
             lines += [
                 f"{host.destination}: {packages.plan(missing, supported=host.has_apt)}"
@@ -177,6 +175,8 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
             self._roll_out(plan)
         names = ", ".join(host.agent.name for host in plan.hosts)
         self.progress.report(f"{names}: {'now' if plan.switches else 'already'} on {self._version}")
+        if plan.target.bundle:
+            snapshot_keys.provide(self.client)
         _report_next_step(self.client, {member_id for host in plan.hosts for member_id in host.ids})
 
     def _status(self) -> ClusterStatus:
@@ -184,10 +184,10 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
 
     def _roll_out(self, plan: UpgradePlan) -> None:
         status, by_host = self._status(), {self.hosts.of(row.host): row for row in plan.switches}
-        # It contains secrets, so it stays out of the working directory, which may be a repository or a build context.
-        name = f"before-upgrade-{status.cluster_id[:8]}-{time.strftime('%Y%m%d-%H%M%S')}.snap"
-        save_snapshot(
-            Client(self.client.settings), path := inventory.private_directory("snapshots") / name
+        path = upgrade_snapshots.new_path(status.cluster_id, status.upgrade.log_format)
+        save_snapshot(Client(self.client.settings), path)
+        upgrade_snapshots.delete_finalized(
+            self.client, status.cluster_id, status.upgrade.log_format
         )
         self.progress.report(f"State file written to {path}")
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.models import calls
+from nomadpy.models.cluster.snapshot_keys import SnapshotKeysWrite
 from nomadpy.rpc.method import StreamMethod, read, write
 
 RAFT_CONFIGURATION = read("Operator.RaftConfiguration", "management", where="any")
@@ -31,6 +32,8 @@ SNAPSHOT_SAVE = StreamMethod(
 SNAPSHOT_RESTORE = StreamMethod(
     name="Operator.SnapshotRestore", request=calls.Write, where="any", needs=("management",)
 )
+SNAPSHOT_KEYS = read("Operator.SnapshotKeys", "operator:snapshot-save")
+ADD_SNAPSHOT_KEYS = write("Operator.AddSnapshotKeys", SnapshotKeysWrite, "management")
 MONITOR = StreamMethod(
     name="Operator.Monitor", request=calls.MonitorRead, where="any", needs=("agent:read",)
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from nomadpy.models import calls
 from nomadpy.models.access.acl_requests import TokenWrite
 from nomadpy.models.calls.to_agents import RelayedRead
+from nomadpy.models.cluster.snapshot_keys import SnapshotKeysWrite
 from nomadpy.models.envelope import Answer
 from nomadpy.models.scheduling import follower_planning
 from nomadpy.rpc.method import SERVERS, Method
@@ -33,6 +34,13 @@ RELAY_READ = Method(
 RESTORE_STEP = Method(
     name="Server.RestoreStep",
     request=calls.RestoreStep,
+    reply=Answer,
+    where="leader",
+    roles=SERVERS,
+)
+KEEP_SNAPSHOT_KEYS = Method(
+    name="Server.KeepSnapshotKeys",
+    request=SnapshotKeysWrite,
     reply=Answer,
     where="leader",
     roles=SERVERS,

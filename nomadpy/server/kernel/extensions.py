@@ -50,6 +50,13 @@ class Hold(NamedTuple):
     is_final: bool = False
 
 
+class ExtraKeys(NamedTuple):
+    """Age identities that the operator keeps outside the cluster, for new snapshots and for earlier ones."""
+
+    encrypting: list[str]
+    decrypting: list[str]
+
+
 DeploymentGate = Callable[[Snapshot, Deployment], Hold | None]
 
 
@@ -123,6 +130,8 @@ class Extensions(msgspec.Struct, frozen=True):
     """Each adds to the settings that a client gets."""
     backup_reports: list[Callable[[Snapshot, int], list[BackupStatus]]] = []
     """Each takes the state and the time, and returns backups for `cluster status`."""
+    snapshot_keys: list[Callable[[Snapshot], ExtraKeys]] = []
+    """Each returns keys that open saved snapshots, besides the snapshot key. They raise NomadError."""
     alert_checks: dict[Check, TableSpec[Any, Any] | None] = {}
     """Each with the table that it scans, if any. Such a check is not repeated in every round."""
     run_starters: list[Callable[[Job, RunRequest], WarmRunStart | None]] = []

@@ -49,6 +49,7 @@ class Row(NamedTuple):
 
 _JOB = {"ID": "made", "Name": "made", "TaskGroups": []}
 _NO_SESSION = "00000000-0000-0000-0000-000000000000"
+_RECIPIENT = "age148cnekl5dyrrtgpc9eq32kw2e7xqn6s637y7k0kls3y9nf0k4pnqw0qsk4"
 _SUBMIT = "namespace:submit-job"
 _RECOMMEND = f"namespace:submit-recommendation|{_SUBMIT}"
 _CSI_LIST = "namespace:csi-list-volume|namespace:csi-read-volume|namespace:csi-mount-volume|namespace:list-jobs"
@@ -425,7 +426,9 @@ ROWS = [
     Row("GET", "/v1/operator/raft/configuration", "management"),
     Row("DELETE", "/v1/operator/raft/peer", "management", 404, query="id=none"),
     Row("PUT POST", "/v1/operator/raft/transfer-leadership", "management", 404, query="id=none"),
-    Row("GET", "/v1/operator/snapshot", "operator:snapshot-save"),
+    Row("GET", "/v1/operator/snapshot", "operator:snapshot-save", query=f"recipient={_RECIPIENT}"),
+    Row("GET", "/v1/operator/snapshot/keys", "operator:snapshot-save"),
+    Row("PUT POST", "/v1/operator/snapshot/keys", "management", 400, body={"Keys": []}),
     Row("PUT POST", "/v1/operator/snapshot", "management", 400, body="no snapshot"),
     Row("GET", "/v1/operator/autopilot/configuration", "operator:read"),
     Row("PUT", "/v1/operator/autopilot/configuration", "operator:write", body={}, query="cas=1"),

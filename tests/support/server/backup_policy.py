@@ -8,7 +8,7 @@ from nomadpy.models.cluster.backups import BackupChange, BackupSchedule, Storage
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import backups as methods
-from nomadpy.server.applications.backups import enabling, endpoints, fence
+from nomadpy.server.applications.backups import access_recorder, enabling, endpoints, fence
 from nomadpy.server.applications.backups.state_backups import StateBackups
 
 STORAGE = Storage(
@@ -24,13 +24,20 @@ class SimulatedBucket:
 
     def __init__(self, monkeypatch):
         self.saved_by, self.is_down, self.result = [], False, TaskResult(passed=True)
-        self.markers = set()
+        self.markers, self.access_records = set(), []
 
         async def save(backups, _):
             if self.is_down:
                 raise StorageError("cannot connect")
             self.saved_by.append(backups._core.settings.name)
 
+        def record_access(_storage, _cluster_id, _keys, record):
+            if self.is_down:
+                raise StorageError("cannot connect")
+            self.access_records.append(record)
+
+        monkeypatch.setattr(access_recorder, "in_thread", lambda work, *_: asyncio.sleep(0, work()))
+        monkeypatch.setattr(access_recorder.access_record, "write", record_access)
         monkeypatch.setattr(StateBackups, "save", save)
         monkeypatch.setattr(StateBackups, "test", self.respond)
         monkeypatch.setattr(endpoints, "check_storage", self.respond)

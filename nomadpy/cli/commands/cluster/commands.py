@@ -80,7 +80,7 @@ three hosts or more, the first three are servers too. -server and -client apply 
     examples=(
         "nomadpy cluster init -ssh root@203.0.113.10 root@203.0.113.11 root@203.0.113.12 -acme-email ops@example.org",
         "nomadpy cluster init",
-        "nomadpy cluster init -server -restore backup.snap",
+        "nomadpy cluster init -server -restore backup.snap -backup-key snapshots.key",
         "nomadpy cluster init -adopt /etc/nomad.d",
     ),
     flags=(
@@ -109,7 +109,7 @@ three hosts or more, the first three are servers too. -server and -client apply 
         ),
         text(
             "backup-key",
-            "The key file of an encrypted backup, for -restore, which also accepts s3:// URLs.",
+            "The snapshot's key file or a recovery file, for -restore, which also accepts s3:// URLs.",
             "path",
         ),
         Flag("server", "Run in server mode. Add -client to also run as a client."),
@@ -143,7 +143,6 @@ def init(call: Call) -> int:
 
 
 def _init_this_host(call: Call) -> int:
-    from nomadpy.cli.commands.cluster.port_offer import offer_on_this_host
     from nomadpy.provisioning.local.init_steps import create_cluster, enable_acme_here
 
     server, client = call.options.on("server"), call.options.on("client")
@@ -178,8 +177,7 @@ def _init_this_host(call: Call) -> int:
 
             say(f"# {machine.defaults_file}\n{defaults_text(new_cluster_settings())}")
             return _show(machine)
-        if admin := create_cluster(machine, _PRINTED, as_service=_as_service(call), backup=backup):
-            offer_on_this_host(admin, machine)
+        create_cluster(machine, _PRINTED, as_service=_as_service(call), backup=backup)
         if email := call.options.text("acme-email"):
             enable_acme_here(machine, email, _PRINTED)
     return 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shlex
 from collections import Counter
 from typing import Any
@@ -12,6 +13,7 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import age, now_ns, pairs, say, section, short, stamp, table, until
 from nomadpy.models.gotime import to_ns
+from nomadpy.provisioning import upgrade_snapshots
 
 Json = dict[str, Any]
 
@@ -36,6 +38,8 @@ def status(call: Call) -> int:
         _show(call, cluster)
     if not cluster["Leader"]:
         raise CliError(_why_no_leader(cluster["Servers"], cluster["Clients"] or []))
+    # An automatic finalization cannot reach this machine.
+    _delete_upgrade_snapshots(call, cluster)
     return 0
 
 
@@ -106,12 +110,14 @@ def _show(call: Call, cluster: Json) -> None:
     "cluster finalize [options]",
     "Finalize an upgrade: switch to the newest log format and enable the features that need it. This cannot be\n"
     "undone, and servers cannot be downgraded afterward. Every server must be upgraded and running.\n"
-    "Requires operator:write.",
+    "It deletes the snapshot that `cluster upgrade` saved on this machine. Requires operator:write.",
     flags=(JSON,),
     examples=("nomadpy cluster finalize",),
 )
 def finalize(call: Call) -> int:
     """Finalize."""
+    from nomadpy.local import snapshot_keys
+
     try:
         result = call.client.put("/v1/cluster/finalize", doing="finalizing the upgrade")
     except ApiError as error:
@@ -121,14 +127,24 @@ def finalize(call: Call) -> int:
                 f"Cannot finalize: upgrade or start these servers first: {', '.join(waiting)}"
             ) from error
         raise
-    if call.formatted(result):
-        return 0
     before, after = result["PreviousLogFormat"], result["LogFormat"]
+    is_formatted = call.formatted(result)
+    with contextlib.suppress(CliError):  # `cluster status` tries again.
+        _delete_upgrade_snapshots(call, _fetch(call))
+    if is_formatted:
+        return 0
     if before == after:
         say(f"Nothing to finalize: the cluster already uses log format {after}.")
     else:
         say(f"Upgrade finalized: the log format changed from {before} to {after}.")
+        snapshot_keys.provide(call.client)
     return 0
+
+
+def _delete_upgrade_snapshots(call: Call, cluster: Json) -> None:
+    upgrade_snapshots.delete_finalized(
+        call.client, cluster["ClusterID"], cluster["Upgrade"]["LogFormat"]
+    )
 
 
 def _fetch(call: Call) -> Json:

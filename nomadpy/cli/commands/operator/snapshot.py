@@ -1,8 +1,7 @@
-"""`operator snapshot save`, `restore`, `inspect`, `state`, `redact`."""
+"""`operator snapshot save`, `key`, `restore`, `inspect`, `state`, `redact`."""
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -12,29 +11,35 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.backups.encryption import MAGIC
-from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP
+from nomadpy.api_client.settings import format_command
+from nomadpy.cli.commands.operator.snapshot_source import KEY_FLAG, SOURCE_FLAGS, SOURCE_HELP
 from nomadpy.cli.commands.restore_warnings import restore_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, section, table, warn
-from nomadpy.local.snapshots import UPLOAD_S, SnapshotSource, save_snapshot
+from nomadpy.local import snapshot_keys
+from nomadpy.local.snapshots import (
+    UPLOAD_S,
+    SnapshotSource,
+    save_redacted_snapshot,
+    save_snapshot,
+    write_redacted,
+)
 from nomadpy.models.base import wire_name
-from nomadpy.runtime.errors import CorruptionError, NomadError
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.kernel.reads.filter_expression import parse
-from nomadpy.state.persistence import archive, persist
-from nomadpy.state.persistence.sharing import shareable
-
-"""A new cluster first extends its log past the snapshot's index, at about 10,000 entries a second."""
+from nomadpy.state.persistence import archive
 
 
 @command(
     "operator snapshot save [options] <file>",
-    "Save the cluster's state to a file. The file is not encrypted, and contains tokens, variables, and keys.",
+    "Save the cluster's state to an encrypted file. It opens only with the snapshot key, which is saved next to your\n"
+    "contexts, or with the recovery file. It does not include volumes or images.",
     flags=(
         Flag("stale", "Save the queried server's state, even if the cluster has no leader."),
         Flag(
-            "redact", "Omit keys, tokens and job secrets, for sharing. The file cannot be restored."
+            "redact",
+            "Omit keys, tokens and job secrets, for sharing. The file is not encrypted, and cannot be restored.",
         ),
     ),
     operands=(1, 1),
@@ -42,16 +47,55 @@ from nomadpy.state.persistence.sharing import shareable
 )
 def save(call: Call) -> int:
     """Save a snapshot atomically."""
-    path = Path(call.operand())
-    edit = _redact if call.options.on("redact") else None
-    save_snapshot(call.client, path, stale=call.options.on("stale"), edit=edit)
+    path, stale = Path(call.operand()), call.options.on("stale")
+    if call.options.on("redact"):
+        save_redacted_snapshot(call.client, path, stale=stale)
+        say(f"State file written to {path}")
+        return 0
+    key = save_snapshot(call.client, path, stale=stale)
     say(f"State file written to {path}")
-    # A scheduled script's output on stderr often triggers an email.
-    if sys.stderr.isatty() and not call.options.on("redact"):
-        warn(
-            "The file is not encrypted, and has the cluster's tokens and keys, so protect it like a password. "
-            "It does not include volumes or images."
+    if key.is_at_risk:
+        export = format_command(
+            call.client.settings, "operator snapshot key", ["FILE"], namespace=""
         )
+        warn(
+            f"Warning: the snapshot opens only with the key in {key.path}, and this machine is a cluster host or a CI "
+            f"runner. Run `{export}` here, and keep that file outside the cluster."
+        )
+    # A scheduled script's output on stderr often triggers an email.
+    elif key.path and sys.stderr.isatty():
+        warn(f"It is encrypted with the key in {key.path}, and does not include volumes or images.")
+    return 0
+
+
+@command(
+    "operator snapshot key [options] [<file>]",
+    "Save the key of the cluster's snapshots next to your contexts, and in a file if you name one. If the cluster has\n"
+    "no key, this creates one. Keep a copy outside the cluster, and apart from the snapshots. On a cluster host or\n"
+    "in CI, a new key requires the file. Requires a management token.",
+    flags=(Flag("rotate", "Encrypt new snapshots with a new key. The earlier keys are kept."),),
+    operands=(0, 1),
+    examples=("nomadpy operator snapshot key snapshots.key",),
+)
+def key(call: Call) -> int:
+    """Create, fetch or replace the snapshot key."""
+    client, rotate = call.client, call.options.on("rotate")
+    copy = Path(call.operand()) if call.operands else None
+    if (status := snapshot_keys.read_status(client)) is None:
+        raise CliError("The cluster is too old for this command. Run: nomadpy cluster upgrade")
+    if status.keys is None:
+        raise CliError("The snapshot key requires a management token.")
+    is_new = rotate or not status.keys
+    if is_new and not copy and not snapshot_keys.outlives_cluster(client.settings):
+        raise CliError(
+            "This machine is a cluster host or a CI runner, so a key that only it has could be lost. "
+            "Name a file for the key, and move that file outside the cluster."
+        )
+    path = snapshot_keys.set_up(client, status, rotate=rotate, copy=copy)
+    say(
+        f"Snapshot key written to {copy or path}. Keep a copy outside the cluster, "
+        "because snapshots cannot be restored without it."
+    )
     return 0
 
 
@@ -154,34 +198,22 @@ def state(call: Call) -> int:
 
 
 @command(
-    "operator snapshot redact <file>",
-    "Remove keys, token secrets, and the values in jobs and runs from a snapshot file, in place, so that it can be shared. It can no longer be restored.",
+    "operator snapshot redact [options] <file>",
+    "Remove keys, token secrets, and the values in jobs and runs from a snapshot file, in place, so that it can be shared. It is then no longer encrypted, and cannot be restored.",
+    flags=(KEY_FLAG,),
     operands=(1, 1),
 )
 def redact(call: Call) -> int:
     """Remove keys and tokens from a snapshot."""
     path = Path(call.operand())
-    _redact(path)
+    if path.suffix == ".age":
+        raise CliError(
+            f"{path} is a backup, which redacting it in place would destroy. Redact a copy whose name ends in .snap."
+        )
+    source = SnapshotSource(str(path.absolute()), key_file=call.options.text("backup-key"))
+    write_redacted(source.read(), path)
     say(f"Redacted keys, tokens and job secrets in {path}")
     return 0
-
-
-def _redact(path: Path) -> None:
-    """Atomically replace a file with a copy that has no secrets."""
-    contents = _open(path)
-    meta, snapshot = contents.meta, shareable(archive.state_of(contents))
-    temporary = path.with_name(f"{path.name}.{os.getpid()}.redacting")
-    try:
-        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            archive.write(file, meta, persist.write(snapshot))
-            file.flush()
-            os.fsync(file.fileno())
-        _open(temporary).state.close()
-        temporary.rename(path)
-    except OSError as error:
-        raise CliError(f"Error redacting {path}: {error.strerror}") from error
-    finally:
-        temporary.unlink(missing_ok=True)
 
 
 def _filter(expression: str) -> Callable[[Any], bool]:
@@ -207,18 +239,3 @@ def source_of(call: Call) -> SnapshotSource:
         key_file=call.options.text("backup-key"),
         config_path=call.options.text("config"),
     )
-
-
-def _open(path: Path) -> archive.Contents:
-    try:
-        with path.open("rb") as file:
-            if file.peek(len(MAGIC)).startswith(MAGIC):
-                raise CliError(
-                    f"{path} is encrypted, and redacting it in place would destroy the backup. "
-                    "Use `nomadpy operator snapshot save -redact`, or decrypt a copy with `age`."
-                )
-            return archive.read(file)
-    except OSError as error:
-        raise CliError(f"Error reading {path}: {error.strerror}") from error
-    except CorruptionError as error:
-        raise CliError(f"Error reading {path}: {error.message}") from error

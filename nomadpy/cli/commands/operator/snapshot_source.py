@@ -6,7 +6,9 @@ from nomadpy.cli.core.flags import text
 from nomadpy.local.snapshots import KEY_VARIABLE
 
 KEY_FLAG = text(
-    "backup-key", f"The key file of an encrypted backup. Overrides {KEY_VARIABLE}.", "path"
+    "backup-key",
+    f"The snapshot's key file, or a recovery file. Overrides {KEY_VARIABLE} and your saved keys.",
+    "path",
 )
 SOURCE_FLAGS = (
     KEY_FLAG,

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from functools import partial
 
-import msgspec
-
-from nomadpy.models.cluster.settings import ClientSettings
 from nomadpy.server.applications.backups import alert_checks
+from nomadpy.server.applications.backups.access_recorder import AccessRecorder
 from nomadpy.server.applications.backups.clock_repair import repair_policy
 from nomadpy.server.applications.backups.endpoints import BackupEndpoints
 from nomadpy.server.applications.backups.keeper import BackupKeeper
-from nomadpy.server.applications.backups.secrets import earlier_repositories
+from nomadpy.server.applications.backups.secrets import for_clients, load_secrets
+from nomadpy.server.applications.backups.storage_keeper import StorageKeeper
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.core_server import CoreServer
-from nomadpy.server.storage.backup_policy import verified_snapshots
+from nomadpy.server.kernel.extensions import ExtraKeys
+from nomadpy.server.storage.backup_policy import policy_of, verified_snapshots
 from nomadpy.server.storage.images.copier import ImageCopier
 from nomadpy.server.storage.images.keeper import ImageKeeper
 from nomadpy.state import schema
@@ -28,10 +28,13 @@ def register(server: CoreServer) -> BackupKeeper:
     server.add_endpoints(partial(BackupEndpoints, keeper=keeper))
     server.duties.add(keeper.fence)
     server.duties.add(keeper)
+    server.duties.add(StorageKeeper(server.services))
+    server.duties.add(AccessRecorder(server.services, keeper.fence))
     extensions = server.extensions
     extensions.client_settings_gates.append(keeper.fence.wait_for_first_check)
     store = SettingsStore(server.core, server.services.keyring)
-    extensions.client_settings.append(partial(_with_earlier_repositories, store))
+    extensions.client_settings.append(partial(for_clients, store))
+    extensions.snapshot_keys.append(partial(_recovery_keys, store))
     extensions.backup_reports.append(verified_snapshots)
     extensions.clock_repairs.append(partial(repair_policy, server.core))
     extensions.alert_checks.update(
@@ -45,8 +48,9 @@ def register(server: CoreServer) -> BackupKeeper:
     return keeper
 
 
-def _with_earlier_repositories(
-    store: SettingsStore, snapshot: Snapshot, settings: ClientSettings
-) -> ClientSettings:
-    repositories = earlier_repositories(store, snapshot)
-    return msgspec.structs.replace(settings, earlier_repositories=repositories)
+def _recovery_keys(store: SettingsStore, state: Snapshot) -> ExtraKeys:
+    """Let the recovery file open saved snapshots. While backups are off, that file may be gone or stolen."""
+    if not (policy := policy_of(state)).url:
+        return ExtraKeys([], [])
+    keys = [each.state_key for each in load_secrets(store, state).keys.generations]
+    return ExtraKeys(keys[:1] if policy.enabled else [], keys)

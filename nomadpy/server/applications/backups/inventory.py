@@ -42,6 +42,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import ALERTS, BACKUP_RECORDS, CSI_VOLUMES, IMAGES
 from nomadpy.state.tables.restore_mode import fence_reason
+from nomadpy.state.tables.trust import trusted_cas
 
 STATE = BackupItem(kind="state")
 SETTINGS_WAIT_NS = 120 * SECOND
@@ -55,7 +56,7 @@ def record_of(state: Snapshot, item: BackupItem) -> BackupRecord:
 
 
 class Inventory:
-    """`items` starts with the state. `contents` changes when a restore would need a newer snapshot to find some data or servers.
+    """`items` starts with the state. `contents` changes when a restore would need a newer snapshot to find some data, servers or CA.
 
     `databases` has the variable of each database that should be taking backups.
     """
@@ -75,9 +76,8 @@ class Inventory:
         data.sort(key=lambda item: (item.namespace, item.kind, item.name))
         saved_images = [image.key for image in values(state.rows(IMAGES)) if image.backup_time]
         known = [(item.key, bool(item.backup_time)) for item in data if item.is_covered]
-        self.contents = hashlib.sha256(repr((known, saved_images, servers)).encode()).hexdigest()[
-            :16
-        ]
+        needed = (known, saved_images, servers, trusted_cas(state))
+        self.contents = hashlib.sha256(repr(needed).encode()).hexdigest()[:16]
         items = [self._cluster_state(), *data, *_repositories(data), *self._unsupported()]
         items += self._uncopied_images(copy_problems or {})
         self.items = [self._assessed(item) for item in items]
@@ -303,7 +303,7 @@ class Inventory:
 
 
 def _repositories(items: Sequence[BackupItem]) -> Iterator[BackupItem]:
-    """A namespace's repository also holds older backups, which restoring each volume's newest does not read."""
+    """A namespace's repositories also hold older backups, which restoring each volume's newest does not read."""
     newest: dict[str, int] = {}
     for item in items:
         if item.kind == "volume" and item.is_covered and item.backup_time:

@@ -1,4 +1,4 @@
-"""Where the snapshot agent stores backups: a local directory, or encrypted in an S3-compatible bucket."""
+"""Where the snapshot agent stores backups: a local directory, or an S3-compatible bucket."""
 
 from __future__ import annotations
 
@@ -17,12 +17,16 @@ from nomadpy.backups.s3 import (
     directory_of,
 )
 from nomadpy.config.blocks import AwsStorage
+from nomadpy.runtime import logs
 from nomadpy.server.cluster.snapshots.files import SnapshotFolder
 from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive, persist
 
+log = logs.get(__name__)
+
 T = TypeVar("T")
+Recipients = Callable[[Snapshot], list[str]]
 
 S3_DEADLINE_S = 1800.0
 """For one operation with its retries. Socket timeouts do not cover a service that trickles its response."""
@@ -54,9 +58,15 @@ class Destination(Protocol):
 
 
 class LocalDestination:
-    """A directory on this server."""
+    """A directory on this server.
 
-    def __init__(self, path: str, prefix: str, run_blocking: RunBlocking) -> None:
+    Until the cluster has a key, its snapshots are as readable as the Raft log on the same host. The alternative is to have none.
+    """
+
+    def __init__(
+        self, path: str, prefix: str, run_blocking: RunBlocking, recipients: Recipients
+    ) -> None:
+        self._recipients = recipients
         self.name = path
         self._directory = SnapshotFolder(path, prefix)
         self._run_blocking = run_blocking
@@ -70,8 +80,14 @@ class LocalDestination:
         self, _cluster_id: str, meta: archive.Meta, now_ns: int, state: Snapshot
     ) -> str:
         """See Destination."""
+        if not (recipients := self._recipients(state)):
+            log.warning(
+                "scheduled snapshots are not encrypted; run `nomadpy operator snapshot key FILE`",
+                path=self.name,
+            )
+        chunks = persist.write(state)
         return str(
-            await self._run_blocking(self._directory.write, meta, now_ns, persist.write(state))
+            await self._run_blocking(self._directory.write, meta, now_ns, chunks, recipients)
         )
 
     async def prune(self, _cluster_id: str, retain: int, just_saved: str) -> int:

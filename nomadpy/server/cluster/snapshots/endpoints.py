@@ -8,28 +8,39 @@ same index on every server.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import contextlib
 import hashlib
+import os
 import tempfile
 from collections.abc import AsyncIterator
 from typing import IO
 
 import msgspec
 
+from nomadpy.backups.encryption import WrongKeyError, is_encrypted, is_recipient
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
+from nomadpy.models.cluster.snapshot_keys import (
+    ENCRYPTED_FORMAT,
+    SnapshotKeyList,
+    SnapshotKeysWrite,
+)
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import CorruptionError, InvalidRequestError, NomadError
+from nomadpy.runtime.errors import ConflictError, CorruptionError, InvalidRequestError, NomadError
 from nomadpy.server.cluster.snapshots import held_work, kept_locks
-from nomadpy.server.cluster.snapshots.files import meta_of
+from nomadpy.server.cluster.snapshots.files import meta_of, read_encrypted, write_archive
+from nomadpy.server.cluster.snapshots.keys import SnapshotKeys
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.long_work import RunBlocking
+from nomadpy.server.kernel.reads.query import truth
+from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.tables import restore_mode
 
@@ -43,12 +54,23 @@ LENGTHEN = 20_000
 caller's timeout.
 """
 STEP_TIMEOUT_S = 60.0
+KEEP_KEYS_ATTEMPTS = 5
+
+_NO_KEY = (
+    "snapshots are encrypted, and this cluster has no snapshot key yet. Run "
+    "`nomadpy operator snapshot key FILE` once, and keep that file outside the cluster"
+)
+_WRONG_KEY = (
+    "the snapshot is encrypted with a key that this cluster does not have. "
+    "Run `nomadpy operator snapshot restore -backup-key FILE` with its key file or recovery file"
+)
 
 
 class Snapshots:
     """RPC handlers."""
 
-    def __init__(self, services: Services, run_blocking: RunBlocking) -> None:
+    def __init__(self, services: Services, run_blocking: RunBlocking, keys: SnapshotKeys) -> None:
+        self._keys = keys
         self._core = services.core
         self._queries = services.queries
         self._router = services.router
@@ -58,20 +80,22 @@ class Snapshots:
         services.router.register(servers.RESTORE_STEP, self.step)
 
     async def save(self, _: CallContext, request: calls.Read, stream: Stream) -> None:
-        """Send a JSON header (Index, Term, Size, Digest), then an archive of the local state.
+        """Send a JSON header (Index, Term, Size, Digest, Encrypted), then an archive of the local state.
 
         Unless stale reads are allowed, it includes every write acknowledged before the call.
+        Flags: `recipient` can also decrypt it, and `needs_key` rejects the call if nobody could.
         """
         core = self._core
         if not request.options.allow_stale:
             await self._queries.consistent()
         snapshot = core.snapshot()
         meta = meta_of(core, snapshot)
+        recipients = self._recipients(snapshot, request.flags)
         with tempfile.TemporaryFile() as file:
 
             def write() -> tuple[int, bytes]:
-                archive.write(file, meta, persist.write(snapshot))
-                size = file.tell()
+                write_archive(file, meta, persist.write(snapshot), recipients)
+                size = file.seek(0, os.SEEK_END)
                 file.seek(0)
                 digest = hashlib.sha256()
                 while data := file.read(SENT):
@@ -85,12 +109,23 @@ class Snapshots:
                 "Term": meta.term,
                 "Size": size,
                 "Digest": f"sha-256={base64.b64encode(digest).decode()}",
+                "Encrypted": bool(recipients),
             }
             await stream.send(msgspec.json.encode(head))
             while data := file.read(SENT):
                 await stream.send(data)
         await stream.finish()
         log.info("snapshot saved", index=meta.index, bytes=size)
+
+    def _recipients(self, state: Snapshot, flags: dict[str, str]) -> list[str]:
+        recipients = self._keys.recipients(state)
+        if "recipient" in flags:
+            if not is_recipient(flags["recipient"]):
+                raise InvalidRequestError("the recipient must be an age public key (age1...)")
+            recipients.append(flags["recipient"])
+        if not recipients and truth(flags, "needs_key") and state.log_format() >= ENCRYPTED_FORMAT:
+            raise ConflictError(_NO_KEY)
+        return recipients
 
     async def restore(self, _: CallContext, _request: calls.Write, stream: Stream) -> None:
         """Receive an archive and replace the state with it. Send any warning about locks and runs as text.
@@ -99,17 +134,42 @@ class Snapshots:
         """
         async with self._received(stream) as contents:
             before = self._core.snapshot()
+            keys = self._keys.readable(before)
             await self._replicate(contents)
+        key_warning = await self._keep_keys(keys) if keys else ""
         try:
             await self._queries.consistent()
         except NomadError as error:
             # The restore is committed, so losing the leader now must not fail it.
             log.warning("the list of kept locks may be outdated", error=error.message)
         after = self._core.snapshot()
-        warnings = (kept_locks.warning(before, after), held_work.warning(before, after))
+        warnings = (
+            kept_locks.warning(before, after),
+            held_work.warning(before, after),
+            key_warning,
+        )
         if warning := "\n".join(filter(None, warnings)):
             await stream.send(warning.encode())
         await stream.finish()
+
+    async def _keep_keys(self, keys: list[str]) -> str:
+        """Store the keys again, because the snapshot may have none, or one that was replaced. Return any warning.
+
+        Applying the restore cannot keep them, because they are encrypted with a root key that it may remove.
+        """
+        request, problem = SnapshotKeysWrite(added=SnapshotKeyList(keys=keys)), ""
+        for _ in range(KEEP_KEYS_ATTEMPTS):
+            try:
+                await self._router.call(servers.KEEP_SNAPSHOT_KEYS, request)
+            except NomadError as error:
+                problem = error.message
+                await asyncio.sleep(1)
+            else:
+                return ""
+        return (
+            f"The snapshot key may have been rolled back ({problem}). "
+            "Run `nomadpy operator snapshot key -rotate`."
+        )
 
     @contextlib.asynccontextmanager
     async def _received(self, stream: Stream) -> AsyncIterator[archive.Contents]:
@@ -118,14 +178,20 @@ class Snapshots:
                 file.write(chunk)
             if not file.tell():
                 raise InvalidRequestError("Request body is empty")
-            file.seek(0)
             source: IO[bytes] = file
+            keys = None
+            if is_encrypted(source) and not (keys := self._keys.for_restore(self._core.snapshot())):
+                raise InvalidRequestError(_WRONG_KEY)
 
             def check() -> archive.Contents:
+                if keys:
+                    return read_encrypted(source, keys, self._core.snapshot)
                 return archive.read(source, self._core.snapshot)
 
             try:
                 contents: archive.Contents = await self._run_blocking(check)
+            except WrongKeyError as error:
+                raise InvalidRequestError(_WRONG_KEY) from error
             except CorruptionError as error:
                 raise InvalidRequestError(error.message) from error
         try:

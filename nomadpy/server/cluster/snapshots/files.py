@@ -10,16 +10,20 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterable
+import tempfile
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import IO
 
+from nomadpy.backups.encryption import BackupKeys, encrypt_for, new_key, recipient_of
 from nomadpy.models.gotime import from_ns
 from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.server.kernel.core import Core
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive
+from nomadpy.state.persistence.row_decoder import Present
 
 UNVERIFIED = ".unverified"
 _STAMP = "%Y%m%dT%H%M%S"
@@ -39,6 +43,28 @@ def meta_of(core: Core, snapshot: Snapshot) -> archive.Meta:
             for p, votes in core.raft.peers()
         ],
     )
+
+
+def write_archive(
+    file: IO[bytes], meta: archive.Meta, chunks: Iterable[bytes], recipients: Sequence[str]
+) -> None:
+    """Write a snapshot, encrypted if there are any recipients. Raises OSError and CorruptionError."""
+    if not recipients:
+        archive.write(file, meta, chunks)
+        return
+    with tempfile.TemporaryFile() as plain:
+        archive.write(plain, meta, chunks)
+        encrypt_for(recipients, plain, file)
+
+
+def read_encrypted(
+    file: IO[bytes], keys: BackupKeys, present: Present | None = None
+) -> archive.Contents:
+    """Like `archive.read`, for an encrypted snapshot."""
+    with tempfile.TemporaryFile() as plain:
+        keys.decrypt(file, plain)
+        plain.seek(0)
+        return archive.read(plain, present)
 
 
 class SnapshotFolder:
@@ -62,23 +88,35 @@ class SnapshotFolder:
         assert saved_at is not None
         return int(saved_at.timestamp()) * 1000 + int(match[2]), self._path / names[-1]
 
-    def write(self, meta: archive.Meta, now_ns: int, chunks: Iterable[bytes]) -> Path:
+    def write(
+        self,
+        meta: archive.Meta,
+        now_ns: int,
+        chunks: Iterable[bytes],
+        recipients: Sequence[str] = (),
+    ) -> Path:
         """Write and verify a snapshot atomically, and return its path. Raises OSError, CorruptionError."""
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
         saved_at = datetime.fromtimestamp(now_ns // 1_000_000_000, UTC)
         millis = now_ns // 1_000_000 % 1000
         name = f"{self._prefix}-{saved_at.strftime(_STAMP)}.{millis:03d}Z-{meta.index}.snap"
         path, temporary = self._path / name, self._path / (name + UNVERIFIED)
+        check_key = new_key() if recipients else ""
+        if check_key:
+            recipients = [*recipients, recipient_of(check_key)]
         try:
             flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC
             with open(os.open(temporary, flags, 0o600), "w+b") as file:
-                archive.write(file, meta, chunks)
+                write_archive(file, meta, chunks, recipients)
                 file.flush()
                 os.fsync(file.fileno())
             # Verify what is on the disk, not what is in the page cache.
             with temporary.open("rb") as file:
                 _drop_page_cache(file.fileno())
-                read = archive.read(file)
+                if check_key:
+                    read = read_encrypted(file, BackupKeys(temporary, check_key))
+                else:
+                    read = archive.read(file)
             read.state.close()
             if read.meta != meta:
                 raise CorruptionError(

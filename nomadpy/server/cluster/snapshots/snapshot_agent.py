@@ -21,6 +21,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.server.cluster.snapshots.destinations import (
     Destination,
     LocalDestination,
+    Recipients,
     S3Destination,
 )
 from nomadpy.server.cluster.snapshots.files import meta_of
@@ -44,12 +45,20 @@ class SnapshotAgent(Duty):
     name = "snapshots"
     is_external = True
 
-    def __init__(self, core: Core, settings: SnapshotSettings, run_blocking: RunBlocking) -> None:
+    def __init__(
+        self,
+        core: Core,
+        settings: SnapshotSettings,
+        run_blocking: RunBlocking,
+        recipients: Recipients,
+    ) -> None:
         self._core = core
         self._settings = settings
         destinations: list[Destination] = []
         if settings.path:
-            destinations.append(LocalDestination(settings.path, settings.prefix, run_blocking))
+            destinations.append(
+                LocalDestination(settings.path, settings.prefix, run_blocking, recipients)
+            )
         if settings.s3 is not None:
             destinations.append(S3Destination(settings.s3, settings.prefix))
         self._status = {

@@ -24,7 +24,8 @@ export function Snapshots() {
     <div class="columns">
       <Box title="Save">
         <p>
-          A snapshot contains all jobs, allocations, variables, policies and tokens, including secrets. Store it securely.
+          A snapshot contains all jobs, allocations, variables, policies and tokens, including secrets. It is encrypted, and opens
+          only with the key from <code>nomadpy operator snapshot key</code> or with the recovery file.
         </p>
         <p class="after">
           <Action label="Save a snapshot" primary run={save} />
