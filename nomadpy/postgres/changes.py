@@ -15,7 +15,7 @@ from nomadpy.importers.target import ImageSource
 from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.text_input import read_file
 from nomadpy.models.images import PREFIX
-from nomadpy.postgres import cluster_backups
+from nomadpy.postgres import cluster_backups, passphrases
 from nomadpy.postgres.image.member.local import REVISION
 from nomadpy.postgres.job import IMAGE_CONTEXT
 from nomadpy.postgres.record import MAX_MEMBERS, Database
@@ -96,7 +96,8 @@ def _set_backup(database: Database, location: str) -> None:
     if cluster_backups.is_relayed(database):
         # The user has never seen that passphrase, and so could not restore from the new location.
         database.backup_passphrase = ""
-    passphrase = _variable("NOMADPY_BACKUP_PASSPHRASE") or database.backup_passphrase
+    given = _variable(passphrases.VARIABLE)
+    passphrase = "" if given == passphrases.NONE else given or database.backup_passphrase
     if location == database.backup and passphrase != database.backup_passphrase:
         raise CliError("The passphrase of existing backups cannot change. Use a new location.")
     database.backup, database.backup_passphrase = location, passphrase

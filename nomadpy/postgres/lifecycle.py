@@ -23,6 +23,7 @@ from nomadpy.postgres import (
     job,
     key_rotation,
     members,
+    passphrases,
     record,
     tls,
     volumes,
@@ -49,6 +50,8 @@ class StartPlan(NamedTuple):
     changes: Changes
     is_deployed: bool
     source: Database | None = None
+    has_new_location: bool = False
+    """Whether the backups go to a location that has none of this database or its source."""
 
 
 def plan_start(stored: Database, changes: Changes, *, is_deployed: bool) -> StartPlan:
@@ -63,7 +66,8 @@ def plan_start(stored: Database, changes: Changes, *, is_deployed: bool) -> Star
             f'Database "{stored.name}" already exists with other settings. Omit the flags, and then '
             "use `nomadpy postgres update` or `nomadpy postgres scale`."
         )
-    return StartPlan(database, changes, is_deployed)
+    is_new = database.backup != stored.backup and not database.restore_source
+    return StartPlan(database, changes, is_deployed, has_new_location=is_new)
 
 
 def plan_create(client: Client, name: str, changes: Changes) -> StartPlan:
@@ -115,7 +119,10 @@ def plan_restore(
             database.set_account(account, Account(Login(account)))
     database = with_cluster_backups(client, database, changes)
     key_rotation.use_current_keys(client, database)
-    return plan_start(database, changes, is_deployed=False)._replace(source=source)
+    plan = plan_start(database, changes, is_deployed=False)._replace(source=source)
+    if source is None:
+        passphrases.use_saved(plan.database)
+    return plan
 
 
 def archive_latest(client: Client, source: Database, run: Runner) -> None:
@@ -148,6 +155,9 @@ def start(client: Client, plan: StartPlan, run: Runner) -> None:
         client.report(f'Database "{name}" already exists, and keeps its image.')
     else:
         if database.state == "creating":
+            # A restored database shares its source's location, and therefore its passphrase.
+            if plan.has_new_location or (database.restore_source and database.backup_passphrase):
+                passphrases.provide(client, database)
             record.save(client, database)
             volumes.provide(client, database)
         else:

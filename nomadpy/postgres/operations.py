@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
-from nomadpy.postgres import control, members, sessions, tls, volumes
+from nomadpy.postgres import control, members, passphrases, sessions, tls, volumes
 from nomadpy.postgres.changes import (
     Changes,
     provide_image,
@@ -70,6 +70,8 @@ def update(client: Client, previous: Database, changes: Changes) -> Database:
     """Deploy new settings, and restore the previous ones if backups then fail."""
     database = with_changes(with_cluster_backups(client, previous, changes), changes)
     has_new_backup = changes.backup is not None
+    if database.backup != previous.backup:
+        passphrases.provide(client, database)
     if has_new_backup:
         database.backup_revision = str(database.index)
         volumes.provide_for_backups(client, database)

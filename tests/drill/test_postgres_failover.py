@@ -36,7 +36,7 @@ def team(_site):
     site = _site.build_empty()
     with s3_server("minio", GATEWAY, tls=True) as s3:
         s3.client.create_bucket(Bucket="backups")
-        team = Team(site, s3.environment)
+        team = Team(site, s3.environment | {"NOMADPY_BACKUP_PASSPHRASE": "correct horse"})
         team.s3 = s3
         team.run("postgres create -backup s3://backups/postgres db")
         team.sql("CREATE TABLE ticks (); CREATE TABLE visits (path text)")

@@ -16,6 +16,7 @@ from nomadpy.postgres import (
     job,
     lifecycle,
     operations,
+    passphrases,
     volumes,
 )
 from nomadpy.postgres.changes import Changes, restore_time
@@ -28,7 +29,7 @@ SETTINGS = (
         "Where backups and WAL go: cluster, which is the default after `backup enable`, "
         "s3://BUCKET/PREFIX, or volume:NAME for a host volume. S3 uses "
         "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL and AWS_CA_BUNDLE. "
-        "Set NOMADPY_BACKUP_PASSPHRASE to encrypt them.",
+        "It is encrypted with NOMADPY_BACKUP_PASSPHRASE, or with a passphrase that is saved next to your contexts.",
         "location",
     ),
     text("base-image", "Build on this Debian 13 image. Defaults to debian:trixie-slim.", "image"),
@@ -207,7 +208,14 @@ def _warn_of_risks(call: Call, database: Database) -> None:
             f'Warning: The backups are in the volume "{database.backup_volume}". Unless that is network storage, they are '
             f"lost with the host. For off-site backups, run `{enable}`, and then: {update}"
         )
-    elif "backup" in call.options.given and _has_own_passphrase(database):
+    elif passphrases.is_unencrypted(database):
+        update = control.hint(call.client, "update", "-backup", "NEW_LOCATION", database.name)
+        warn(
+            f"Warning: The backups in {database.backup} are not encrypted. To encrypt new ones, run: {update}"
+        )
+    elif (
+        "backup" in call.options.given and passphrases.is_given() and _has_own_passphrase(database)
+    ):
         warn(
             "Keep a copy of NOMADPY_BACKUP_PASSPHRASE outside the cluster. The backups cannot be restored without it."
         )
