@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
+from nomadpy.agent.backups.tasks import PolicyTasks
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network.alloc_networks import AllocNetworks
-from nomadpy.models.cluster.backup_calls import RelayGrant
 from nomadpy.models.cluster.backups import RELAY_PORT
 from nomadpy.models.jobs.job import DATABASE_META
 
-Grants = Callable[[str], Awaitable[RelayGrant]]
-"""Returns a namespace's access to the storage."""
 _RETRY_S = 30.0
 
 
@@ -24,9 +21,9 @@ class BackupRelayHook(AllocHook):
 
     name = "backup-relay"
 
-    def __init__(self, networks: AllocNetworks, grants: Grants) -> None:
+    def __init__(self, networks: AllocNetworks, servers: Callable[[], PolicyTasks]) -> None:
         self._networks = networks
-        self._grants = grants
+        self._servers = servers
 
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
@@ -52,8 +49,6 @@ class BackupRelayHook(AllocHook):
             listening.setblocking(False)
             listening.bind(("127.0.0.1", RELAY_PORT))
             listening.listen()
-            # Importing botocore would block the event loop.
-            await asyncio.to_thread(importlib.import_module, "botocore.auth")
             from nomadpy.agent.backups.relay import Relay
 
-            await Relay(stanza, lambda: self._grants(namespace)).serve(listening)
+            await Relay(namespace, stanza, self._servers()).serve(listening)

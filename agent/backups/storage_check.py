@@ -1,42 +1,48 @@
-"""Test a destination with each client that a node uses, because they differ in regions, CAs and proxies."""
+"""Test a destination as this node uses it: with requests that the leader has signed."""
 
 from __future__ import annotations
 
 import asyncio
-import tempfile
-from pathlib import Path
 
-from nomadpy.agent.volumes.backups.restic import Repository, restic_version
-from nomadpy.backups import access, layout
-from nomadpy.config.integrations.cluster_settings import volume_backups_block
+import aiohttp
+
+from nomadpy.agent.volumes.backups.restic import restic_version
+from nomadpy.backups import access, layout, signed_requests
+from nomadpy.backups.s3 import StorageError
 from nomadpy.models.cluster.backup_calls import StorageCheck, TaskResult
-from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.network.http_proxy import route
 
 
 async def check_node(request: StorageCheck) -> TaskResult:
-    """Write with botocore, and then read with the database relay and with restic."""
-    deadline_s = asyncio.get_running_loop().time() + access.CHECK_TIMEOUT_S
-    if (result := await access.check_storage(None, request)).error:
-        return result
-    # botocore is loaded by now, so this does not block the event loop.
-    from nomadpy.agent.backups.relay import check_upstream
-
-    storage, program = request.storage, "the database relay"
+    """Write, read and delete an object."""
+    if not request.signed:
+        return TaskResult(note="it was not tested, because the leader has an earlier version")
     try:
-        async with asyncio.timeout_at(deadline_s):
-            await check_upstream(storage)
-            if not (version := await restic_version()):
-                return TaskResult(
-                    passed=True, note="install restic, or its volumes cannot be backed up"
-                )
-            program = f"restic {version}"
-            block = volume_backups_block(layout.volume_settings(storage, password=request.id))
-            with tempfile.TemporaryDirectory() as cache:
-                # This fails unless the bucket confirms that there is no such repository.
-                await Repository(block, Path(cache), f"{request.id}.check", "").backups()
-    except (NomadError, OSError) as error:
+        async with asyncio.timeout(access.CHECK_TIMEOUT_S):
+            await send_checks(request)
+    except (StorageError, TimeoutError) as error:
+        storage = request.storage
         return TaskResult(
-            error=f"{program} cannot use {layout.endpoint(storage)} in the region {storage.region} "
+            error=f"cannot use {layout.endpoint(storage)} in the region {storage.region} "
             f"({str(error) or 'it timed out'}); check AWS_ENDPOINT_URL, AWS_REGION and AWS_CA_BUNDLE"
         )
-    return result
+    note = "" if await restic_version() else "install restic, or its volumes cannot be backed up"
+    return TaskResult(passed=True, note=note)
+
+
+async def send_checks(request: StorageCheck) -> None:
+    """Raises StorageError."""
+    content, ca_pem = request.id.encode(), request.storage.ca_pem
+    await asyncio.to_thread(signed_requests.client_context, ca_pem)
+    async with signed_requests.new_session() as session:
+        for signed in request.signed:
+            body, via = content if signed.method == "PUT" else None, route(signed.url)
+            try:
+                async with signed_requests.send(session, signed, ca_pem, body) as response:
+                    if response.status >= 300:
+                        code = await signed_requests.error_code(response)
+                        raise StorageError(f"{code}, HTTP {response.status}{via}")
+                    if signed.method == "GET" and await response.read() != content:
+                        raise StorageError("it did not return the object that was just stored")
+            except (aiohttp.ClientError, OSError, ValueError) as error:
+                raise StorageError(type(error).__name__ + via) from None

@@ -1,9 +1,10 @@
-"""Run the tasks of the cluster's backup policy, and fetch the relay's credential. Nothing is stored on the host."""
+"""Run the tasks of the cluster's backup policy, and call the servers for the databases' relays. Nothing is stored on the host."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -13,20 +14,25 @@ from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.models.cluster.backup_calls import (
     BackupTask,
+    DatabaseRequest,
     RelayGrant,
     RelayRequest,
+    RepositoryName,
+    SignedRequest,
     StorageCheck,
     TaskResult,
 )
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import backups as methods
-from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.errors import NomadError, NotFoundError, PermissionDeniedError
 
 REPLY_WAIT_S = 10.0
 TASK_TIMEOUT_S = 6 * 3600
 GRANT_S = 2.0
 GRANT_RETRY_S = 30.0
 GRANT_TIMEOUT_S = 8.0
+AUTHORIZE_TIMEOUT_S = 600.0
+"""Covers moving a thousand expired files to the trash."""
 
 
 class PolicyTasks:
@@ -37,11 +43,11 @@ class PolicyTasks:
         caller: Caller,
         credentials: Callable[[], tuple[str, str]],
         scratch: Path,
-        repository: Callable[[Path, str, str], Repository],
+        repository: Callable[[Path, RepositoryName], Awaitable[Repository]],
         runner: Callable[[str], AllocRunner | None],
         await_settings: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """repository: by cache directory, repository name and volume name. runner: by allocation ID."""
+        """repository: by cache directory and name. runner: by allocation ID."""
         self._caller = caller
         self._credentials = credentials
         self._scratch = scratch
@@ -69,7 +75,7 @@ class PolicyTasks:
             await asyncio.Event().wait()
 
     async def grant(self, namespace: str) -> RelayGrant:
-        """Return a namespace's access. The last one stays in use without the servers, so that WAL is still archived."""
+        """Return where a namespace's backups go. The last answer stays in use without a leader."""
         now_s = asyncio.get_running_loop().time()
         expiry_s, grant = self._grants.get(namespace, (0.0, None))
         if grant is None or now_s >= expiry_s:
@@ -85,6 +91,16 @@ class PolicyTasks:
                     raise
                 self._grants[namespace] = now_s + GRANT_RETRY_S, grant
         return grant
+
+    async def authorize(self, request: DatabaseRequest) -> SignedRequest | None:
+        """Any server can allow a request, so WAL is archived without a quorum. Only a current one can deny it."""
+        node_id, secret_id = self._credentials()
+        request = msgspec.structs.replace(request, node_id=node_id, secret_id=secret_id)
+        call = partial(self._caller.call, methods.AUTHORIZE_DATABASE, timeout_s=AUTHORIZE_TIMEOUT_S)
+        try:
+            return (await call(msgspec.structs.replace(request, allow_stale=True))).signed
+        except (NotFoundError, PermissionDeniedError):
+            return (await call(request)).signed
 
     async def check_storage(self, context: object, request: StorageCheck) -> TaskResult:  # noqa: ARG002
         """ClientBackup.CheckStorage."""
@@ -126,8 +142,10 @@ class PolicyTasks:
                     return await databases.run_in_member(self._runner(request.alloc_id), request)
                 if self._await_settings:
                     await self._await_settings()
-                name = request.namespace + (".images" if request.kind == "images" else "")
-                repository = self._repository(self._scratch / "cache", name, request.name)
+                # A test of a whole repository names no volume if the namespace's volumes share one.
+                volume = "" if request.kind == "images" else request.name or "*"
+                name = RepositoryName(namespace=request.namespace, volume=volume)
+                repository = await self._repository(self._scratch / "cache", name)
                 return await scratch_restore.run_test(repository, request, self._scratch)
         except (NomadError, OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
             return TaskResult(error=str(error) or "it timed out")

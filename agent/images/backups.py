@@ -32,7 +32,10 @@ class ImageBackups:
     """Runs one backup and one restore at a time. Callers repeat a request while its result is `busy`."""
 
     def __init__(
-        self, blobs: BlobStore, group: asyncio.TaskGroup, repository: Callable[[str], Repository]
+        self,
+        blobs: BlobStore,
+        group: asyncio.TaskGroup,
+        repository: Callable[[str], Awaitable[Repository]],
     ) -> None:
         """repository: returns a namespace's image repository."""
         self._blobs = blobs
@@ -75,7 +78,7 @@ class ImageBackups:
 
     async def _back_up(self, request: ImageBackupRequest, staging: Path) -> None:
         image, directory = request.image, staging / "blobs"
-        repository = self._repository(image.namespace)
+        repository = await self._repository(image.namespace)
         earlier = await repository.ensure()
         misdated = repository.misdated()
         await asyncio.to_thread(directory.mkdir)
@@ -104,7 +107,8 @@ class ImageBackups:
             log.warning("failed to delete old image backups", error=error.message)
 
     async def _restore(self, image: Image, staging: Path) -> None:
-        repository, blobs = self._repository(image.namespace), dict.fromkeys(image.blobs)
+        repository = await self._repository(image.namespace)
+        blobs = dict.fromkeys(image.blobs)
         backups = {backup.volume_id: backup.id for backup in await repository.backups()}
         if image.digest not in backups:
             raise BackupError("the repository has no backup of it")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -30,6 +30,9 @@ from nomadpy.models.allocations.handover import keeps_disk
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import client
+
+if TYPE_CHECKING:
+    from nomadpy.agent.volumes.backups.storage_relay import StorageRelay
 
 
 class VolumeParts(NamedTuple):
@@ -107,8 +110,15 @@ def _build(agent: CoreAgent, settings: BackupSettings) -> VolumeParts:
         lock=RepositoryLock(agent.caller, agent.credentials, agent.entropy).hold,
         captures=lambda: replication.captures,
         guard=guard,
+        new_relay=partial(_new_relay, agent),
     )
     return VolumeParts(volumes, guard, replication, backups)
+
+
+def _new_relay(agent: CoreAgent) -> StorageRelay:
+    from nomadpy.agent.volumes.backups.storage_relay import StorageRelay
+
+    return StorageRelay(agent.caller, agent.credentials, agent.entropy)
 
 
 async def _keep_abandoned_disk(volumes: HostVolumes, alloc: Allocation, root: Path) -> None:

@@ -185,6 +185,15 @@ class Bucket:
             client.head_object(Bucket=bucket, Key=target)
             client.delete_object(Bucket=bucket, Key=key)
 
+    def copy(self, pairs: list[tuple[str, str]]) -> None:
+        """Copy each key to its target, in order. Raises StorageError."""
+        bucket = self._settings.s3_bucket
+        if pairs:
+            with self._client("copy objects such as", pairs[0][0]) as client:
+                for key, target in pairs:
+                    source = {"Bucket": bucket, "Key": key}
+                    client.copy_object(Bucket=bucket, Key=target, CopySource=source)
+
     def upload(self, key: str, source: IO[bytes]) -> None:
         """Upload `source` atomically. The service checks its digest. Raises StorageError, OSError."""
         source.seek(0)

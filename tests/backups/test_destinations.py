@@ -11,7 +11,6 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
-from nomadpy.agent.backups.relay import check_upstream
 from nomadpy.agent.backups.storage_check import check_node
 from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.backups import layout, outages, ownership
@@ -20,9 +19,9 @@ from nomadpy.config.integrations.cluster_settings import volume_backups_block
 from nomadpy.models.cluster.backup_calls import StorageCheck
 from nomadpy.models.cluster.backups import Storage
 from nomadpy.runtime.errors import ConflictError
-from tests.agent.volumes.test_restic_failures import replace_restic
+from nomadpy.server.applications.backups.enabling import _signed_checks
 from tests.backups.test_backup_warnings import storage
-from tests.support.s3_servers import free_port
+from tests.support.s3_servers import check_upstream, free_port
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.real_time
@@ -96,11 +95,13 @@ async def test_the_relay_accepts_a_ca_without_key_usage_under_python_313s_rules(
             await check_upstream(place)
 
 
-async def test_a_destination_fails_its_test_if_only_restic_cannot_use_it(s3, tmp_path, monkeypatch):
-    replace_restic(tmp_path, monkeypatch, 'echo restic 0.1; [ "$1" = version ]')
-    result = await check_node(StorageCheck(id="a", storage=storage(s3, f"s3://{s3.new_bucket()}")))
-    assert not result.passed
-    assert "restic 0.1 cannot use" in result.error
+async def test_a_node_tests_a_destination_without_its_key_and_leaves_nothing(s3):
+    place = storage(s3, f"s3://{(bucket := s3.new_bucket())}")
+    request = StorageCheck(id="a", storage=place.without_key(), signed=_signed_checks(place, "a"))
+    assert (await check_node(request)).passed
+    assert s3.keys(bucket) == []
+    s3.client.delete_bucket(Bucket=bucket)
+    assert "NoSuchBucket" in (await check_node(request)).error
 
 
 @pytest.mark.slow

@@ -15,7 +15,6 @@ import pytest
 from nomadpy.agent.artifact import git, http_download
 from nomadpy.agent.artifact.settings import ArtifactSettings
 from nomadpy.agent.artifact.source import Source
-from nomadpy.agent.backups.relay import check_upstream
 from nomadpy.agent.consul.client import Consul, ConsulClient
 from nomadpy.agent.drivers.docker.image.registry import Lookup, resolve_tag
 from nomadpy.agent.task_logs.otlp import Otlp, OtlpReceiver
@@ -36,6 +35,7 @@ from nomadpy.pki.web import new_key
 from nomadpy.server.networking.web_certificates import renewal_info
 from nomadpy.server.networking.web_certificates.acme_client import order_certificate
 from nomadpy.tracing import otlp
+from tests.support.s3_servers import check_upstream
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.needs_root]
 

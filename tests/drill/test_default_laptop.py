@@ -17,7 +17,7 @@ from jepsen_style.fixtures.postgres import base_image_archive
 
 from tests.support.drill import disaster
 from tests.support.drill.laptop import Laptop
-from tests.support.s3_servers import minio_client
+from tests.support.s3_servers import minio_client, volume_password
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -71,9 +71,10 @@ def restic(site, directory, keys, *words):
     environment = site.s3.environment
     repository = f"s3:{site.s3.endpoint}/{site.bucket}/{directory}"
     command = ["restic", "--no-cache", "--no-lock", "--cacert", environment["AWS_CA_BUNDLE"]]
+    password = volume_password(keys["Password"], directory.split("/", 2)[2])
     done = subprocess.run(
         [*command, "-r", repository, *words],
-        env=os.environ | environment | {"RESTIC_PASSWORD": keys["Password"]},
+        env=os.environ | environment | {"RESTIC_PASSWORD": password},
         capture_output=True,
         text=True,
     )
@@ -184,12 +185,19 @@ def test_the_stolen_file_opens_no_new_backup(site):
     assert all(age_opens(site, key, new) and not age_opens(site, key, old) for key in snapshots)
 
     def directories(pattern):
-        return {"/".join(key.split("/")[:3]) for key in written if re.search(pattern, key)}
+        kept = (key for key in written if not key.startswith("notes/trash/"))
+        return {"/".join(key.split("/")[:3]) for key in kept if re.search(pattern, key)}
 
-    (volumes,) = directories(r"/default/snapshots/")
+    (generation,) = directories(r"/default\.volumes/.*/snapshots/")
+    # The images' repository has a leading dot, so it sorts first.
+    snapshot = max(key for key in written if re.match(f"{generation}/.*/snapshots/", key))
+    name = snapshot.split("/")[3]
+    volumes = f"{generation}/{name}"
     assert "wrong password" in restic(site, volumes, old, "snapshots")
     assert "reason=scheduled" in restic(site, volumes, new, "snapshots")
-    former_master = json.loads(restic(site, "notes/volumes/default", old, "cat", "masterkey"))
+    former_master = json.loads(
+        restic(site, f"notes/volumes/default.volumes/{name}", old, "cat", "masterkey")
+    )
     master = json.loads(restic(site, volumes, new, "cat", "masterkey"))
     assert master["encrypt"] != former_master["encrypt"]
 

@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 
 from nomadpy.backups import layout, recovery_file
-from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server
+from tests.support.s3_servers import ACCESS_KEY, SECRET_KEY, s3_server, volume_password
 from tests.support.upgrade.joined_cluster import hosts
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
+PACKS = "prod/volumes/default.volumes/present/data/"
 CAPABILITIES = [{"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}]
 
 
@@ -87,7 +88,7 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
 
         # The standard restic reads a volume with nothing but the recovery file.
         recovery = recovery_file.read(file)
-        repository = f"{layout.restic_repository(recovery.storage)}/default"
+        repository = f"{layout.restic_repository(recovery.storage)}/default.volumes/present"
         restic = [
             "restic",
             "--no-cache",
@@ -96,7 +97,8 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
             "-r",
             repository,
         ]
-        variables = os.environ | s3.environment | {"RESTIC_PASSWORD": recovery.keys.password}
+        password = volume_password(recovery.keys.password, "default.volumes/present")
+        variables = os.environ | s3.environment | {"RESTIC_PASSWORD": password}
         subprocess.run(
             [*restic, "restore", "latest", "--target", tmp_path / "copy"], env=variables, check=True
         )
@@ -114,7 +116,7 @@ def test_one_command_protects_everything_and_damage_raises_an_alert(tmp_path):
         transfer = f"/v1/operator/raft/transfer-leadership?address={second.address}:4647"
         wait(lambda: first.api.put(transfer))
         wait(lambda: first.api.get("/v1/status/leader").startswith(second.address))
-        packs = {key: s3.get(bucket, key) for key in s3.keys(bucket) if "/default/data/" in key}
+        packs = {key: s3.get(bucket, key) for key in s3.keys(bucket) if key.startswith(PACKS)}
         saved = items(first)["state"]["BackupTime"]
         create_volume(first, "future")
         print(first.cli("backup", "run"))

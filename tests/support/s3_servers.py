@@ -12,8 +12,11 @@ from pathlib import Path
 import botocore.exceptions
 import botocore.session
 
+from nomadpy.agent.backups.storage_check import send_checks
+from nomadpy.backups.signed_requests import sign
 from nomadpy.config.addresses import join_host_port
 from nomadpy.demo.client import until
+from nomadpy.models.cluster.backup_calls import StorageCheck
 from tests.support.partners import partner
 
 ACCESS_KEY = "AKIATESTBACKUPSEXAMP"
@@ -88,6 +91,18 @@ class S3Server:
 
     def put(self, bucket, key, data=b""):
         self.client.put_object(Bucket=bucket, Key=key, Body=data)
+
+
+async def check_upstream(storage):
+    """Send a signed request as a node does. Raises StorageError."""
+    signed = [sign(storage, "DELETE", "checks/a")]
+    await send_checks(StorageCheck(id="a", storage=storage, signed=signed))
+
+
+def volume_password(password, path):
+    """Derive the password of a volume's repository with the command in the backup reference."""
+    command = ["openssl", "sha256", "-r", "-hmac", password]
+    return subprocess.check_output(command, input=path, text=True).split()[0]
 
 
 def free_port():

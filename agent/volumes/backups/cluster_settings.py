@@ -82,9 +82,11 @@ class BackupSettings:
             raise ConfigError(error)
         block = rules.volume_backups_block(reply.values)
         backups.configure(
-            read_only(block) if reply.is_rehearsal else block, reply.earlier_repositories
+            read_only(block) if reply.is_rehearsal else block,
+            reply.earlier_repositories,
+            reply.storage,
         )
-        self._is_configured = bool(block.repository)
+        self._is_configured = backups.is_configured
         return reply.index
 
     def _update_attributes(self) -> None:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import base64
+import contextlib
+import http.client
+import json
 import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Protocol
+from urllib.parse import urlsplit
 
+from nomadpy.agent.volumes.backups.errors import BackupError
+from nomadpy.agent.volumes.backups.restic import ENDPOINT_VARIABLE, OUTAGE_WAIT_S
 from nomadpy.backups.s3 import Bucket, directory_of
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
@@ -34,6 +41,8 @@ def repository_files(environment: Mapping[str, str]) -> RepositoryFiles | None:
     location = environment["RESTIC_REPOSITORY"]
     if os.path.isabs(location):
         return _Directory(Path(location))
+    if ENDPOINT_VARIABLE in environment:
+        return _Relayed(location.removeprefix("rest:"))
     if not (match := re.fullmatch(r"s3:(?:(https?:)?//)?([^/]+)/([^/]+)(.*)", location)):
         return None
     scheme, host, bucket, prefix = match.groups()
@@ -80,3 +89,28 @@ class _S3:
 
     def set_aside(self, path: str) -> None:
         self._bucket.move(self._prefix + path, f"{self._prefix}{SET_ASIDE}/{path}")
+
+
+class _Relayed:
+    """The servers move a deleted file to the bucket's trash, which stands in for SET_ASIDE."""
+
+    def __init__(self, url: str) -> None:
+        self._url = urlsplit(url)
+
+    def paths(self, directory: str) -> list[str]:
+        files = json.loads(self._request("GET", f"{directory}/"))
+        return [f"{directory}/{file['name']}" for file in files]
+
+    def set_aside(self, path: str) -> None:
+        self._request("DELETE", path)
+
+    def _request(self, method: str, path: str) -> bytes:
+        login, _, address = self._url.netloc.rpartition("@")
+        headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
+        connection = http.client.HTTPConnection(address, timeout=OUTAGE_WAIT_S)
+        with contextlib.closing(connection):
+            connection.request(method, f"{self._url.path}/{path}", headers=headers)
+            response = connection.getresponse()
+            if response.status != 200:
+                raise BackupError(f"cannot access {path} in the repository: {response.reason}")
+            return response.read()

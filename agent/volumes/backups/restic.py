@@ -1,4 +1,4 @@
-"""Run restic against one namespace's repository.
+"""Run restic against the repository of one volume name, or of a whole namespace.
 
 A snapshot's host name is a digest of the volume's name, so that restic finds its parent snapshot after a move. Its tags are the
 volume's ID, the reason for the backup, and whether it is a point-in-time copy.
@@ -51,6 +51,8 @@ log = logs.get(__name__)
 LOCK_WAIT_S = 900.0
 RESTORE_LOCK_WAIT_S = 30.0
 OUTAGE_WAIT_S = 300.0
+ENDPOINT_VARIABLE = "NOMADPY_STORAGE_ENDPOINT"
+"""In a block for the storage relay, the URL of the S3 service behind it."""
 _HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
 _READ_ONLY = "NOMADPY_READ_ONLY"
@@ -196,8 +198,13 @@ class Repository:
         self._check_writable()
         return Repair(self._namespace, self._environment, self._attempt)
 
+    @property
+    def is_writable(self) -> bool:
+        """Whether backups can be added and deleted."""
+        return _READ_ONLY not in self._environment
+
     def _check_writable(self) -> None:
-        if _READ_ONLY in self._environment:
+        if not self.is_writable:
             raise BackupError(
                 "the backups are read-only, as in a rehearsal; see `nomadpy backup status`"
             )
@@ -484,7 +491,7 @@ def _endpoint(environment: dict[str, str]) -> str:
     """Return the URL of the S3 service that restic connects to, or ""."""
     match = re.match(r"s3:(?:(https?:)?//)?([\w.:\[\]-]+)/\w", environment["RESTIC_REPOSITORY"])
     if not match:
-        return ""
+        return environment.get(ENDPOINT_VARIABLE, "")
     return f"{match[1] or 'https:'}//{match[2]}"
 
 

@@ -1,4 +1,4 @@
-"""Present a namespace's repositories from before and after key rotations as one.
+"""Present the current repository and those from before key rotations or from before 0.6 as one.
 
 New backups go to the current repository. The earlier ones are only restored from and expired.
 """
@@ -6,7 +6,7 @@ New backups go to the current repository. The earlier ones are only restored fro
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -35,14 +35,13 @@ class RotatedRepository(Repository):
         name: str,
         lock: Lock = contextlib.nullcontext,
         *,
-        earlier: Sequence[EarlierRepository] = (),
+        earlier: Mapping[str, VolumeBackupsBlock],
     ) -> None:
+        """earlier: by the location that errors name."""
         super().__init__(block, cache_dir, namespace, name, lock)
         self._earlier = {
-            f"{former.url}/{namespace}": Repository(
-                _block_for(block, former), cache_dir, namespace, name, lock
-            )
-            for former in earlier
+            location: Repository(former, cache_dir, namespace, name, lock)
+            for location, former in earlier.items()
         }
         self._homes: dict[str, Repository] = {}
         self._postdated: set[str] = set()
@@ -90,9 +89,11 @@ class RotatedRepository(Repository):
         return [backup_id for backup_id in backup_ids if backup_id not in self._homes]
 
     async def _delete_earlier(self, backup_ids: list[str], wait_s: float) -> None:
+        """A repository that has other nodes' backups is read-only, so nothing in it expires."""
         for repository in self._earlier.values():
             stored = [each for each in backup_ids if self._homes.get(each) is repository]
-            await repository.delete(stored, wait_s=wait_s)
+            if repository.is_writable:
+                await repository.delete(stored, wait_s=wait_s)
 
     async def _earlier_backups(self) -> list[VolumeBackup]:
         backups: list[VolumeBackup] = []
@@ -102,7 +103,7 @@ class RotatedRepository(Repository):
                 listed = await repository.backups()
             except BackupError as error:
                 raise BackupError(
-                    f"cannot read the backups from before a key rotation in {location}: {error.message}. "
+                    f"cannot read the earlier backups in {location}: {error.message}. "
                     "If that directory is damaged, repair it, or move it elsewhere to go on without it"
                 ) from None
             self._homes |= {backup.id: repository for backup in listed}
@@ -121,6 +122,7 @@ class RotatedRepository(Repository):
         return sorted([*earlier, *own], key=lambda backup: backup.time)
 
 
-def _block_for(block: VolumeBackupsBlock, former: EarlierRepository) -> VolumeBackupsBlock:
+def block_for(block: VolumeBackupsBlock, former: EarlierRepository) -> VolumeBackupsBlock:
+    """Return the settings for an earlier repository in the same storage."""
     environment = {**block.environment, "RESTIC_PASSWORD": former.password}
     return replace(block, repository=former.url, environment=environment)

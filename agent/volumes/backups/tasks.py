@@ -17,7 +17,7 @@ from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.backups import replace_files
 from nomadpy.agent.volumes.backups.errors import BackupError
-from nomadpy.agent.volumes.backups.restic import Lock, Repository, restic_version
+from nomadpy.agent.volumes.backups.restic import OUTAGE_WAIT_S, Lock, Repository, restic_version
 from nomadpy.agent.volumes.backups.retention import expire
 from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError, VolumeUnavailableError
@@ -28,7 +28,8 @@ from nomadpy.models.calls.volume_backups import (
     VolumeTask,
     VolumeTaskReply,
 )
-from nomadpy.models.cluster.backups import EarlierRepository
+from nomadpy.models.cluster.backup_calls import RepositoryName
+from nomadpy.models.cluster.backups import EarlierRepository, Storage
 from nomadpy.models.nodes.volume_backup import (
     COPY_SOURCE,
     MAX_MANUAL,
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from nomadpy.agent.images.backups import ImageBackups
     from nomadpy.agent.images.blobs import BlobStore
     from nomadpy.agent.volumes.backups.point_in_time import SharedCapture
+    from nomadpy.agent.volumes.backups.storage_relay import StorageRelay
     from nomadpy.agent.volumes.capture.node import Captures
 
 log = logs.get(__name__)
@@ -73,10 +75,14 @@ class BackupTasks:
         lock: Lock = contextlib.nullcontext,
         captures: Callable[[], Captures] | None = None,
         guard: VolumeGuard | None = None,
+        new_relay: Callable[[], StorageRelay] | None = None,
     ) -> None:
         """users: the allocations that use a volume, by its name. publish: called with the node's attributes."""
         self._block = block
         self._earlier: Sequence[EarlierRepository] = ()
+        self._storage: Storage | None = None
+        self._new_relay = new_relay
+        self._relay: StorageRelay | None = None
         self._volumes = volumes
         self._cache_dir = cache_dir
         self._users = users
@@ -96,15 +102,24 @@ class BackupTasks:
         volumes.before_delete = self._cancel
 
     def configure(
-        self, block: VolumeBackupsBlock, earlier: Sequence[EarlierRepository] = ()
+        self,
+        block: VolumeBackupsBlock,
+        earlier: Sequence[EarlierRepository] = (),
+        storage: Storage | None = None,
     ) -> None:
-        """Use other settings for the tasks that start from now on."""
+        """Use other settings for the tasks that start from now on. storage: the cluster's, which replaces the others."""
         self._earlier = earlier
         self._block = block
+        self._storage = storage
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether there is a repository."""
+        return bool(self._block.repository or self._storage)
 
     async def await_settings(self) -> None:
         """A restarted agent gets requests before it has fetched the cluster's settings again, so wait briefly for those."""
-        if not self._block.repository:
+        if not self.is_configured:
             await wait_at_most(self._ready, SETTINGS_WAIT_S)
 
     def serve(self, registry: Registry) -> None:
@@ -171,8 +186,10 @@ class BackupTasks:
         """ClientHostVolume.Backups. Raises BackupError and NotFoundError."""
         await self.await_settings()
         record = VolumeRecord(id=request.volume_id, name=request.name, namespace=request.namespace)
-        repository = self._repository(record if record.name else self._volumes.available(record.id))
-        repository.outage_wait_s = 0  # The caller sees no progress, so it gets an error instead.
+        record = record if record.name else self._volumes.available(record.id)
+        name = RepositoryName(namespace=record.namespace, volume=record.name, ticket=request.ticket)
+        # The caller sees no progress, so an outage is an error.
+        repository = await self._with_all_keys(name, outage_wait_s=0)
         backups = await repository.backups()
         if request.delete:
             if all(backup.id != request.delete for backup in backups):
@@ -187,22 +204,22 @@ class BackupTasks:
         request = VolumeBackupsRequest(node_id="", volume_id=record.id)
         return (await self.backups(None, request)).backups
 
-    def open_repository(self, cache_dir: Path, namespace: str, name: str) -> Repository:
+    async def open_repository(self, cache_dir: Path, name: RepositoryName) -> Repository:
         """Return a repository with a cache of its own, and only the current keys. Raises BackupError."""
-        return Repository(self._block, cache_dir, namespace, name, self._lock)
+        block, _ = await self._blocks(name, OUTAGE_WAIT_S)
+        return Repository(block, cache_dir, _directory(name), name.volume, self._lock)
 
     def for_images(self, blobs: BlobStore) -> ImageBackups | None:
         """Return the backups of the node's pushed images, or None if it has no repository."""
-        if not (self._ready.is_set() and self._block.repository):
+        if not (self._ready.is_set() and self.is_configured):
             return None
         if self._images is None:
             from nomadpy.agent.images.backups import ImageBackups
 
-            # A namespace's name has no dot, so this is never a repository of volumes.
             self._images = ImageBackups(
                 blobs,
                 self._group,
-                lambda namespace: self._with_all_keys(f"{namespace}.images", ""),
+                lambda namespace: self._with_all_keys(RepositoryName(namespace=namespace)),
             )
         return self._images
 
@@ -219,17 +236,43 @@ class BackupTasks:
             user for user in self._users(record.name) if user.alloc.namespace == record.namespace
         ]
 
-    def _repository(self, record: VolumeRecord) -> Repository:
-        return self._with_all_keys(record.namespace, record.name)
+    async def _repository(self, record: VolumeRecord) -> Repository:
+        return await self._with_all_keys(
+            RepositoryName(namespace=record.namespace, volume=record.name)
+        )
 
-    def _with_all_keys(self, namespace: str, name: str) -> Repository:
-        if not self._earlier:
-            return Repository(self._block, self._cache_dir, namespace, name, self._lock)
+    async def _with_all_keys(
+        self, name: RepositoryName, outage_wait_s: float = OUTAGE_WAIT_S
+    ) -> Repository:
         from nomadpy.agent.volumes.backups.rotated import RotatedRepository
 
-        return RotatedRepository(
-            self._block, self._cache_dir, namespace, name, self._lock, earlier=self._earlier
+        block, earlier = await self._blocks(name, outage_wait_s)
+        arguments = (block, self._cache_dir, _directory(name), name.volume, self._lock)
+        repository = (
+            RotatedRepository(*arguments, earlier=earlier) if earlier else Repository(*arguments)
         )
+        repository.outage_wait_s = outage_wait_s
+        return repository
+
+    async def _blocks(
+        self, name: RepositoryName, outage_wait_s: float
+    ) -> tuple[VolumeBackupsBlock, dict[str, VolumeBackupsBlock]]:
+        """Return the settings for new backups, and those of the earlier repositories by location."""
+        from nomadpy.agent.volumes.backups.rotated import block_for
+
+        if self._storage is None or self._new_relay is None:
+            return self._block, {
+                f"{former.url}/{_directory(name)}": block_for(self._block, former)
+                for former in self._earlier
+            }
+        storage = self._storage
+        await self._ready.wait()
+        if self._relay is None:
+            self._relay = self._new_relay()
+            self._group.create_task(self._relay.run(), name="backup-storage-relay")
+        self._relay.storage = storage
+        (_, block), *earlier = await self._relay.open(name, outage_wait_s)
+        return block, dict(earlier)
 
     async def _work(self, record: VolumeRecord, request: VolumeTask) -> VolumeTaskReply:
         try:
@@ -279,7 +322,7 @@ class BackupTasks:
         self, record: VolumeRecord, capture: SharedCapture, request: VolumeTask
     ) -> VolumeTaskReply:
         path = await asyncio.to_thread(_checked_path, record.path)
-        repository = self._repository(record)
+        repository = await self._repository(record)
         stored = await repository.ensure()
         earlier = [
             backup
@@ -325,7 +368,7 @@ class BackupTasks:
 
         backup_id, repository = request.backup_id, None
         if not backup_id.startswith(COPY_SOURCE):
-            repository = self._repository(record)
+            repository = await self._repository(record)
             if all(backup.id != backup_id for backup in await repository.backups()):
                 raise BackupError(
                     f'this node\'s repository has no backup "{backup_id}" of the volume'
@@ -344,6 +387,11 @@ class BackupTasks:
         if self._guard is not None:
             await self._guard.forget(record.id)
         log.info("host volume restored", volume_id=record.id, backup_id=backup_id)
+
+
+def _directory(name: RepositoryName) -> str:
+    """A namespace's name has no dot, so images never share a directory with volumes."""
+    return name.namespace if name.volume else f"{name.namespace}.images"
 
 
 def _displaced(earlier: list[VolumeBackup], keep: int, is_consistent: bool) -> list[str]:

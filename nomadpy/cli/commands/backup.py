@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.backups import recovery_file
+from nomadpy.backups import recovery_file, trash
 from nomadpy.backups.verification import run_scratch_server
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
@@ -22,10 +22,12 @@ from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupSchedule, Storage
 from nomadpy.postgres.cluster_backups import apply_policy
 from nomadpy.restore.backup_age import stale_backup_warning
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.runtime.units import interval_in_words
 
+_SHORT_ID = 8
 _DETACH = Flag("detach", "Do not wait for the results.")
 _KEYRING = text(
     "keyring-file",
@@ -296,6 +298,38 @@ def verify(call: Call) -> int:
     say(f"{pairs(rows)}\n\nThe recovery file works.")
     if warning := stale_backup_warning(newest.saved_ms * 1_000_000):
         warn(f"Warning: {warning}")
+    return 0
+
+
+@command(
+    "backup undelete -node <id> -since <duration> <recovery-file>",
+    "Put back the backups that a node has deleted or overwritten, as after it was compromised. The servers keep those "
+    "in the bucket's trash for 14 days. Revoke the node first. No cluster is contacted.",
+    flags=(
+        text("node", "The node's ID, or its first eight characters.", "id"),
+        text("since", "How long ago the node was last trustworthy, such as 48h.", "duration"),
+    ),
+    operands=(1, 1),
+    general=False,
+    examples=("nomadpy backup undelete -node 4f2a9c1e -since 48h nomadpy-recovery.json",),
+)
+def undelete(call: Call) -> int:
+    """Put back a node's deletions."""
+    node_id, since = call.options.text("node"), call.options.text("since")
+    if len(node_id) < _SHORT_ID:
+        raise UsageError("Specify -node with at least eight characters of a node's ID.")
+    if (ago_ns := parse_duration(since) or 0) <= 0:
+        raise UsageError("Specify -since with a duration such as 48h.")
+    now_ns = SystemClock.now_ns()
+    since_ns = now_ns - ago_ns
+    try:
+        storage = recovery_file.connect(Path(call.operand()), warn).storage
+        count = trash.undelete(storage, node_id, since_ns, now_ns)
+    except (NomadError, OSError) as error:
+        raise CliError(f"Error: {error}") from error
+    if not count:
+        raise CliError(f"The trash has nothing from node {node_id} in the last {since}.")
+    say(f"Objects put back in {storage.url}: {count}")
     return 0
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from nomadpy.agent.backups.relay_hook import BackupRelayHook, Grants
+from nomadpy.agent.backups.relay_hook import BackupRelayHook
+from nomadpy.agent.backups.tasks import PolicyTasks
 from nomadpy.agent.fingerprint.run import FINGERPRINTERS, Fingerprinter
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.agent.network.consul_api_hook import ConsulApiHook, ConsulListeners
@@ -15,6 +16,7 @@ from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.hook import PerimeterHook
 from nomadpy.agent.policy.enforcer import PolicyEnforcer
 from nomadpy.agent.proxy.controller.local_allocations import Residents
+from nomadpy.config.client_options import METADATA_ALLOWED
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.daemon.setup.client_settings import network_settings
@@ -32,6 +34,7 @@ class NodeNetworks:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._settings = network_settings(config)
         self._region = config.region
+        self._metadata_allowed = METADATA_ALLOWED.read(config.client.options)
         self.membership = Membership()
         self._firewall_reloads = ChangeNotifier()
         self._consul = consul_of(config)
@@ -68,7 +71,7 @@ class NodeNetworks:
         self, guard: PerimeterGuard, node_address: Callable[[], str]
     ) -> PerimeterHook:
         """Return the hook that closes private ports."""
-        return PerimeterHook(guard, self._networks.noted, node_address)
+        return PerimeterHook(guard, self._networks.noted, node_address, self._metadata_allowed)
 
     def check_rules(self) -> None:
         """Have every allocation check its firewall rules now, because a reload may have flushed them."""
@@ -85,6 +88,6 @@ class NodeNetworks:
         """Return the hook that serves the built-in Consul API in allocation networks."""
         return ConsulApiHook(listeners, self._networks, node_address, self._consul.http_port)
 
-    def backup_relay_hook(self, grants: Grants) -> BackupRelayHook:
+    def backup_relay_hook(self, servers: Callable[[], PolicyTasks]) -> BackupRelayHook:
         """Return the hook that connects databases to the cluster's backup storage."""
-        return BackupRelayHook(self._networks, grants)
+        return BackupRelayHook(self._networks, servers)

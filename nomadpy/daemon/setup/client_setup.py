@@ -81,7 +81,6 @@ from nomadpy.daemon.setup.held_allocations import HeldAllocations
 from nomadpy.daemon.setup.host_protection import memory_guard
 from nomadpy.daemon.setup.observability import usage_recorder
 from nomadpy.daemon.setup.private_paths import private_paths
-from nomadpy.models.cluster.backup_calls import RelayGrant
 from nomadpy.models.nodes.host_ports import agent_ports_attribute
 from nomadpy.models.nodes.node import Node as NodeFacts
 from nomadpy.rpc.acl_guard import Guard
@@ -270,7 +269,7 @@ class ClientParts:
                         networks.hook(self._known_node, residents, self.policy),
                         networks.perimeter_hook(self.perimeter, self._node_address),
                         networks.consul_hook(self._consul_listeners, self._node_address),
-                        networks.backup_relay_hook(self._relay_grant),
+                        networks.backup_relay_hook(lambda: self.agent.backup_policy),
                     ),
                     tasks=(
                         TaskApiHook(self._task_sockets),
@@ -404,9 +403,6 @@ class ClientParts:
         sync = self.agent.sync
         runner = sync.runners.get(alloc_id)
         return not runner.is_terminal if runner else not sync.restored.is_set()
-
-    async def _relay_grant(self, namespace: str) -> RelayGrant:
-        return await self.agent.backup_policy.grant(namespace)
 
     def _node_address(self) -> str:
         return self.agent.host_ip()

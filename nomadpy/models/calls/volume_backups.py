@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
+from nomadpy.models.access.variable import Sealed
 from nomadpy.models.calls.base import Call
 from nomadpy.models.cluster.backups import Retention
 from nomadpy.models.nodes.volume_backup import Reason, VolumeBackup
@@ -78,6 +79,8 @@ class VolumeBackupsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     delete: str = ""
     namespace: str = ""
     name: str = ""
+    ticket: Sealed | None = None
+    """Gives the node access to them in the cluster's storage."""
 
 
 class VolumeBackupsReply(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from nomadpy.models.access.variable import Sealed
 from nomadpy.models.calls.base import Call
 from nomadpy.models.cluster.backups import BackupChange, EncryptionKeys, LostServers, Storage
 from nomadpy.models.envelope import QueryOptions, WriteOptions
@@ -32,12 +33,25 @@ class LostServersWrite(Call, frozen=True, kw_only=True, omit_defaults=True):
     options: WriteOptions = WriteOptions()
 
 
+class SignedRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """One S3 request, which the storage accepts for about 15 minutes."""
+
+    method: str
+    url: str
+    headers: dict[str, str]
+
+    def __repr__(self) -> str:
+        """Omit the signature."""
+        return f"SignedRequest({self.method} {self.url})"
+
+
 class StorageCheck(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Test a host's access to the storage, with an object named `id`."""
+    """Test a host's access to the storage, with an object named `id`. A node sends `signed`, and needs no key."""
 
     id: str
     storage: Storage
     node_id: str = ""
+    signed: list[SignedRequest] = msgspec.field(default_factory=list)
 
 
 class BackupTask(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -93,7 +107,10 @@ class RelayRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RelayGrant(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """repositories: a regular expression for the key prefixes that the namespace owns. tls_pem: a certificate and its key."""
+    """repositories: a regular expression for the key prefixes that the namespace owns. tls_pem: a certificate and its key.
+
+    `storage` has its key only until an upgrade from 0.5 is complete.
+    """
 
     storage: Storage
     repositories: str
@@ -103,3 +120,79 @@ class RelayGrant(Call, frozen=True, kw_only=True, omit_defaults=True):
     def __repr__(self) -> str:
         """Omit the secrets."""
         return f"RelayGrant({self.repositories!r})"
+
+
+class DatabaseRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Backup.AuthorizeDatabase: one of pgBackRest's S3 requests, or with `deleted`, the keys that it wants deleted."""
+
+    node_id: str = ""
+    secret_id: str = ""
+    namespace: str
+    stanza: str
+    method: str
+    key: str = ""
+    query: dict[str, str] = msgspec.field(default_factory=dict)
+    headers: dict[str, str] = msgspec.field(default_factory=dict)
+    deleted: list[str] = msgspec.field(default_factory=list)
+    allow_stale: bool = False
+
+
+class ListingTicket(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Lets a node list the backups of the volumes with one name, until a time in Unix nanoseconds."""
+
+    node_id: str
+    namespace: str
+    volume: str
+    may_delete: bool = False
+    expiry_time: int
+
+
+class RepositoryName(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The backups of the volumes with one name, or without a `volume`, of the namespace's images."""
+
+    namespace: str
+    volume: str = ""
+    ticket: Sealed | None = None
+    """An encrypted ListingTicket."""
+
+
+class RepositoryRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Backup.OpenRepository, and with the fields after `repository`, Backup.AuthorizeRepository."""
+
+    node_id: str = ""
+    secret_id: str = ""
+    repository: RepositoryName
+    location: str = ""
+    """The `url` of a RepositoryLocation."""
+    method: str = ""
+    """GET, HEAD, PUT, DELETE or LIST."""
+    kind: str = ""
+    """One of restic's directories, or "config"."""
+    name: str = ""
+    headers: dict[str, str] = msgspec.field(default_factory=dict)
+    continuation: str = ""
+    """S3's token for the next page of a listing."""
+
+
+class RepositoryLocation(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """A restic repository in the cluster's storage."""
+
+    url: str
+    password: str
+    is_writable: bool = False
+
+    def __repr__(self) -> str:
+        """Omit the password."""
+        return f"RepositoryLocation({self.url!r})"
+
+
+class RepositoryLocations(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The repository for new backups, followed by those with earlier ones."""
+
+    locations: list[RepositoryLocation]
+
+
+class Authorization(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The request for the node to send, or None if the server has carried it out."""
+
+    signed: SignedRequest | None = None

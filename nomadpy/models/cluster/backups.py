@@ -14,6 +14,8 @@ POLICY_FORMAT = 12
 ROTATION_FORMAT = 14
 PAUSED_CHANGE_FORMAT = 15
 """From this log format on, every server knows `BackupChange.keeps_paused`."""
+SIGNED_ACCESS_FORMAT = 16
+"""From this log format on, every server signs nodes' requests, so nodes need no storage key."""
 RELAY_PORT = 8011
 RELAY_ENDPOINT = f"https://127.0.0.1:{RELAY_PORT}"
 """Where a database reaches the cluster's storage, inside its own network namespace."""
@@ -39,6 +41,10 @@ class Storage(Wire, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         """Omit the credentials."""
         return f"Storage({self.url!r})"
+
+    def without_key(self) -> Storage:
+        """Return what a client may know."""
+        return replace(self, access_key_id="", secret_access_key="")
 
 
 class EncryptionKeys(Wire, frozen=True, kw_only=True):

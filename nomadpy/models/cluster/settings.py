@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.base import Wire
 from nomadpy.models.calls.base import Call
-from nomadpy.models.cluster.backups import EarlierRepository
+from nomadpy.models.cluster.backups import EarlierRepository, Storage
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 
 SETTINGS_FORMAT = 11
@@ -84,6 +84,8 @@ class ClientSettings(Call, frozen=True, kw_only=True, omit_defaults=True):
     is_rehearsal: bool = False
     values: dict[str, str] = msgspec.field(default_factory=dict)
     earlier_repositories: list[EarlierRepository] = msgspec.field(default_factory=list)
+    storage: Storage | None = None
+    """The destination from `backup enable`, without its key. It replaces the other settings."""
 
     def __repr__(self) -> str:
         """Omit the values."""

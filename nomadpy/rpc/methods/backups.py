@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from nomadpy.models import calls
 from nomadpy.models.cluster.backup_calls import (
+    Authorization,
     BackupTask,
     BackupWrite,
+    DatabaseRequest,
     KeysWrite,
     LostServersWrite,
     RelayGrant,
     RelayRequest,
+    RepositoryLocations,
+    RepositoryRequest,
     StorageCheck,
     TaskResult,
 )
@@ -32,6 +36,28 @@ DATABASE_REPOSITORY = read("Backup.DatabaseRepository", "namespace:submit-job")
 
 RELAY_GRANT = Method(
     name="Backup.RelayGrant", request=RelayRequest, reply=RelayGrant, where="read", roles=AGENTS
+)
+# These must not be forwarded to the leader, which would not see the node's certificate.
+OPEN_REPOSITORY = Method(
+    name="Backup.OpenRepository",
+    request=RepositoryRequest,
+    reply=RepositoryLocations,
+    where="any",
+    roles=AGENTS,
+)
+AUTHORIZE_REPOSITORY = Method(
+    name="Backup.AuthorizeRepository",
+    request=RepositoryRequest,
+    reply=Authorization,
+    where="any",
+    roles=AGENTS,
+)
+AUTHORIZE_DATABASE = Method(
+    name="Backup.AuthorizeDatabase",
+    request=DatabaseRequest,
+    reply=Authorization,
+    where="any",
+    roles=AGENTS,
 )
 AWAIT_FENCE = Method(
     name="Server.AwaitBackupFence", request=calls.Write, reply=Answer, where="leader", roles=SERVERS

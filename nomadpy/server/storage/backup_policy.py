@@ -12,12 +12,12 @@ from fnmatch import fnmatchcase
 
 import msgspec
 
-from nomadpy.models.cluster.backups import BackupSchedule, ClusterBackupPolicy
+from nomadpy.models.cluster.backups import SIGNED_ACCESS_FORMAT, BackupSchedule, ClusterBackupPolicy
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL, StoredSetting
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.models.nodes.volume_backup import MAX_KEEP
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.reads import Reads
@@ -26,7 +26,10 @@ from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS
 OVERDUE_NS = 3600 * SECOND
 """How long after its scheduled time a backup counts as overdue."""
 POLICY, SECRETS = "backup.policy", "backup.secrets"
+KEYS_WITHHELD = StoredSetting(name="backup.keys_withheld", value="true")
+"""Once this is stored, no client gets the storage key again, whatever version it reports."""
 MAX_EXCLUDED = 100
+_FIRST_KEYLESS_RELEASE = (0, 6)
 
 
 def cluster_id(state: Reads) -> str:
@@ -49,6 +52,27 @@ def _decode(text: str) -> ClusterBackupPolicy:
 def policy_row(policy: ClusterBackupPolicy) -> StoredSetting:
     """Return the row that stores a policy."""
     return StoredSetting(name=POLICY, value=msgspec.json.encode(policy).decode())
+
+
+def are_keys_withheld(state: Reads) -> bool:
+    """Whether the servers sign the clients' requests instead of giving them the storage key."""
+    return state.rows(CLUSTER_SETTINGS).get(KEYS_WITHHELD.name) is not None
+
+
+def needs_storage_key(node: Node) -> bool:
+    """Whether a node's version is too old to have the servers sign its requests."""
+    match = re.match(r"(\d{1,9})\.(\d{1,9})", (node.attributes or {}).get(VERSION_ATTRIBUTE, ""))
+    return match is None or (int(match[1]), int(match[2])) < _FIRST_KEYLESS_RELEASE
+
+
+def key_holders_problem(state: Reads) -> str:
+    """Return what must happen before the key can be withheld without stopping any backup, or ""."""
+    if state.log_format() < SIGNED_ACCESS_FORMAT:
+        return "the upgrade is finalized with `nomadpy cluster finalize`"
+    names = [
+        node.name for node in state.nodes() if node.status != "down" and needs_storage_key(node)
+    ]
+    return f"these are upgraded: {', '.join(sorted(names)[:20])}" if names else ""
 
 
 def policy_snapshots(state: Reads) -> list[BackupStatus]:

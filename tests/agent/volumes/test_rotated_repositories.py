@@ -9,7 +9,7 @@ from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.agent.volumes.backups.retention import expire
 from nomadpy.agent.volumes.backups.rotated import RotatedRepository
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
-from nomadpy.models.cluster.backups import EarlierRepository, Retention
+from nomadpy.models.cluster.backups import Retention
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -24,7 +24,7 @@ async def test_the_old_password_does_not_open_later_backups(tmp_path):
         return block, tmp_path / "cache", "default", "data"
 
     await Repository(*arguments("old", "leaked")).ensure()
-    earlier = [EarlierRepository(url=str(tmp_path / "old"), password="leaked")]
+    earlier = {"old": arguments("old", "leaked")[0]}
     await RotatedRepository(*arguments("new", "secret"), earlier=earlier).ensure()
     shutil.copytree(
         tmp_path / "old/default/keys", tmp_path / "new/default/keys", dirs_exist_ok=True
@@ -45,10 +45,10 @@ async def test_earlier_backups_are_restored_and_expired_but_never_added_to(tmp_p
         return await repository.back_up(str(tmp_path / "data"), "v", "scheduled")
 
     (tmp_path / "data").mkdir()
-    old = Repository(*arguments("old"))
+    old = Repository(*(old_arguments := arguments("old")))
     await old.ensure()
     first = await back_up(old, "before")
-    earlier = [EarlierRepository(url=str(tmp_path / "old"), password="old")]
+    earlier = {"old": old_arguments[0]}
     rotated = RotatedRepository(*arguments("new"), earlier=earlier)
     assert [backup.id for backup in await rotated.ensure()] == [first]
     later = [await back_up(rotated, "after") for _ in range(3)]
@@ -61,5 +61,5 @@ async def test_earlier_backups_are_restored_and_expired_but_never_added_to(tmp_p
 
     next(tmp_path.glob("old/default/keys/*")).unlink()
     assert [backup.id for backup in await rotated.ensure()] == later
-    with pytest.raises(BackupError, match="before a key rotation"):
+    with pytest.raises(BackupError, match="earlier backups in old"):
         await rotated.backups()

@@ -29,6 +29,7 @@ from tests.support.drill import disaster
 from tests.support.drill.production_image import build_stock_images
 from tests.support.drill.reference_applications import Django, OnCluster
 from tests.support.drill.year import IMAGES, rent
+from tests.support.drill.year_observer import DATABASE
 from tests.support.waiting import wait
 
 SEED = int(os.environ.get("NOMADPY_YEAR_SEED", "1"))
@@ -261,7 +262,7 @@ def rotate_the_keys_during_a_backup(year):
             )
         rotating.result()
     with pytest.raises(RuntimeError, match="wrong password"):
-        year.observer.restic("snapshots", password=old_password)
+        year.observer.restic(DATABASE, "snapshots", password=old_password)
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ from datetime import datetime
 from nomadpy.demo.client import ApiError
 from tests.support.drill.disaster import RECOVERY_FILE
 from tests.support.drill.year_checks import LONG_RUNNING, VERSIONED, Backup, Facts
+from tests.support.s3_servers import volume_password
 
 MEDIA, DATABASE = "django-media", "django-postgres"
 _DATA = "/var/lib/postgresql/data"
@@ -68,13 +69,18 @@ class Observer:
 
     def backups(self):
         """Restore the newest backups of the uploads and the database on the laptop, with only the recovery file."""
-        snapshots = json.loads(self.restic("snapshots", "--json"))
         return {
-            MEDIA: self._open(snapshots, MEDIA, _uploads_in),
-            DATABASE: self._open(snapshots, DATABASE, self._rows_in),
+            MEDIA: self._open(MEDIA, _uploads_in),
+            DATABASE: self._open(DATABASE, self._rows_in),
         }
 
-    def _open(self, snapshots, volume, read_numbers):
+    def _open(self, volume, read_numbers):
+        try:
+            snapshots = json.loads(self.restic(volume, "snapshots", "--json"))
+        except RuntimeError as error:
+            if "does not exist" not in str(error):
+                raise
+            return None
         hostname = hashlib.sha256(volume.encode()).hexdigest()[:32]
         times = {
             row["id"]: datetime.fromisoformat(row["time"]).timestamp()
@@ -86,7 +92,7 @@ class Observer:
         newest = max(times, key=times.get)
         target = self._site.laptop.host.home / "opened"
         try:
-            self.restic("restore", "--target", target, newest)
+            self.restic(volume, "restore", "--target", target, newest)
             (directory,) = target.iterdir()
             return Backup(times[newest], read_numbers(directory))
         finally:
@@ -102,17 +108,18 @@ class Observer:
         assert (directory / "rows").exists(), output
         return set(map(int, (directory / "rows").read_text().split()))
 
-    def restic(self, *words, password=""):
-        """Run restic on the repository that the recovery file names. Raises RuntimeError."""
+    def restic(self, volume, *words, password=""):
+        """Run restic on a volume's repository, with only the recovery file. Raises RuntimeError."""
         recovery = self.recovery_file()
         storage, keys = recovery["Storage"], recovery["Keys"]
         directory = f"volumes-{keys['ID']}" if keys.get("ID") else "volumes"
         ca_file = self._site.lab.shared / "bucket.pem"
         ca_file.write_text(storage["CaPem"])
         bucket = storage["URL"].removeprefix("s3://")
+        path = f"default.volumes/{volume}"
         variables = {
-            "RESTIC_REPOSITORY": f"s3:{storage['Endpoint']}/{bucket}/{directory}/default",
-            "RESTIC_PASSWORD": password or keys["Password"],
+            "RESTIC_REPOSITORY": f"s3:{storage['Endpoint']}/{bucket}/{directory}/{path}",
+            "RESTIC_PASSWORD": volume_password(password or keys["Password"], path),
             "AWS_ACCESS_KEY_ID": storage["AccessKeyID"],
             "AWS_SECRET_ACCESS_KEY": storage["SecretAccessKey"],
         }

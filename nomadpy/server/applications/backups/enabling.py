@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import hashlib
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
@@ -10,13 +12,13 @@ from typing import TypeVar
 from cryptography import x509
 from msgspec.structs import replace
 
-from nomadpy.backups import layout, ownership
+from nomadpy.backups import layout, ownership, signed_requests
 from nomadpy.backups.access import CHECK_TIMEOUT_S, REQUEST_TIMEOUT_S, check_storage, in_thread
 from nomadpy.backups.keys import key_errors
 from nomadpy.backups.s3 import StorageError
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.fsm.formats import require_format
-from nomadpy.models.cluster.backup_calls import BackupWrite, StorageCheck, TaskResult
+from nomadpy.models.cluster.backup_calls import BackupWrite, SignedRequest, StorageCheck, TaskResult
 from nomadpy.models.cluster.backups import (
     POLICY_FORMAT,
     ROTATION_FORMAT,
@@ -25,6 +27,7 @@ from nomadpy.models.cluster.backups import (
     Storage,
 )
 from nomadpy.models.envelope import Answer
+from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import backups as methods
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NomadError
 from nomadpy.server.applications.backups.secrets import (
@@ -33,10 +36,16 @@ from nomadpy.server.applications.backups.secrets import (
     load_secrets,
     new_secrets,
     settings_write,
+    withholds_key,
 )
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.kernel.endpoint_base import Services, written
-from nomadpy.server.storage.backup_policy import cluster_id, policy_of, schedule_errors
+from nomadpy.server.storage.backup_policy import (
+    cluster_id,
+    needs_storage_key,
+    policy_of,
+    schedule_errors,
+)
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.restore_mode import is_rehearsal
 from nomadpy.state.tables.trust import is_revoked
@@ -126,14 +135,10 @@ class Enabling:
         core, router = self._core, self._router
         results: list[tuple[str, TaskResult]] = []
 
-        async def check(
-            name: str, call: Callable[[StorageCheck], Awaitable[TaskResult]], node_id: str = ""
-        ) -> None:
+        async def check(name: str, call: Callable[[StorageCheck], Awaitable[TaskResult]]) -> None:
             try:
                 async with asyncio.timeout(_HOST_TIMEOUT_S):
-                    result = await call(
-                        StorageCheck(id=core.entropy.uuid(), storage=storage, node_id=node_id)
-                    )
+                    result = await call(StorageCheck(id=core.entropy.uuid(), storage=storage))
             except (NomadError, TimeoutError) as error:
                 result = TaskResult(note=f"it was not tested: {str(error) or 'no response'}")
             results.append((name, result))
@@ -153,10 +158,7 @@ class Enabling:
                 check(peer.name, partial(call_peer, peer.rpc, methods.CHECK_SERVER))
                 for peer in peers
             ),
-            *(
-                check(node.name, partial(router.call, methods.CHECK_NODE), node.id)
-                for node in nodes
-            ),
+            *(check(node.name, partial(self._check_node, node)) for node in nodes),
         )
         errors = sorted(
             {f"Host {name}: {result.error}" for name, result in results if result.error}
@@ -170,6 +172,30 @@ class Enabling:
             )
         notes = sorted({f"Host {name}: {result.note}" for name, result in results if result.note})
         return BackupsEnabled(hosts=sorted(passed), warnings=errors + notes)
+
+    async def _check_node(self, node: Node, request: StorageCheck) -> TaskResult:
+        storage = request.storage
+        if withholds_key(self._core.snapshot()):
+            if needs_storage_key(node):
+                return TaskResult(note="upgrade it, or its data cannot be backed up")
+            request = replace(request, storage=storage.without_key())
+        signed = await self._in_thread(partial(_signed_checks, storage, request.id), storage)
+        return await self._router.call(
+            methods.CHECK_NODE, replace(request, node_id=node.id, signed=signed)
+        )
+
+
+def _signed_checks(storage: Storage, check_id: str) -> list[SignedRequest]:
+    key = layout.directory(storage, layout.CHECKS) + check_id
+    content = check_id.encode()
+    upload = {
+        signed_requests.DIGEST: hashlib.sha256(content).hexdigest(),
+        "content-md5": base64.b64encode(
+            hashlib.md5(content, usedforsecurity=False).digest()
+        ).decode(),
+    }
+    sign = partial(signed_requests.sign, storage)
+    return [sign("PUT", key, {}, upload), sign("GET", key), sign("DELETE", key)]
 
 
 def _place(storage: Storage) -> tuple[str, str]:

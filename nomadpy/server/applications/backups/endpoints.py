@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -14,11 +16,15 @@ from nomadpy.fsm.commands import ClockRewind, ClusterSettingsWrite
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.cluster.backup_calls import (
+    Authorization,
     BackupWrite,
+    DatabaseRequest,
     KeysWrite,
     LostServersWrite,
     RelayGrant,
     RelayRequest,
+    RepositoryLocations,
+    RepositoryRequest,
 )
 from nomadpy.models.cluster.backups import (
     HIDDEN_ITEMS,
@@ -43,7 +49,14 @@ from nomadpy.server.cluster.operator_api.cluster_status import configured_backup
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.leader.clock_watch import can_rewind, tables_ahead
 from nomadpy.server.kernel.reads.query import Found, truth
-from nomadpy.server.storage.backup_policy import cluster_id, is_excluded, policy_of, policy_row
+from nomadpy.server.storage.backup_policy import (
+    are_keys_withheld,
+    cluster_id,
+    is_excluded,
+    key_holders_problem,
+    policy_of,
+    policy_row,
+)
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS, HOST_VOLUMES, IMAGES
 from nomadpy.state.tables.cluster_settings import settings_index
@@ -54,6 +67,9 @@ from nomadpy.state.tables.restore_mode import (
     is_isolated,
     is_rehearsal,
 )
+
+if TYPE_CHECKING:
+    from nomadpy.server.applications.backups.node_access import NodeAccess
 
 _TABLES = (CLUSTER_SETTINGS.name, BACKUP_RECORDS.name, HOST_VOLUMES.name, IMAGES.name)
 _SETTINGS = ("table", CLUSTER_SETTINGS.name)
@@ -88,6 +104,33 @@ class BackupEndpoints:
         services.router.register(methods.RECOVERY_FILE, self.recovery_file)
         services.router.register(methods.DATABASE_REPOSITORY, self.database_repository)
         services.router.register(methods.RELAY_GRANT, self.relay_grant)
+        services.router.register(methods.OPEN_REPOSITORY, self.open_repository)
+        services.router.register(methods.AUTHORIZE_REPOSITORY, self.authorize_repository)
+        services.router.register(methods.AUTHORIZE_DATABASE, self.authorize_database)
+
+    @functools.cached_property
+    def _node_access(self) -> NodeAccess:
+        from nomadpy.server.applications.backups.node_access import NodeAccess
+
+        return NodeAccess(self._services, self._keeper.fence)
+
+    async def open_repository(
+        self, context: CallContext, request: RepositoryRequest
+    ) -> RepositoryLocations:
+        """See NodeAccess."""
+        return await self._node_access.open_repository(context, request)
+
+    async def authorize_repository(
+        self, context: CallContext, request: RepositoryRequest
+    ) -> Authorization:
+        """See NodeAccess."""
+        return await self._node_access.authorize_repository(context, request)
+
+    async def authorize_database(
+        self, context: CallContext, request: DatabaseRequest
+    ) -> Authorization:
+        """See NodeAccess."""
+        return await self._node_access.authorize_database(context, request)
 
     async def status(self, context: CallContext, request: calls.Read) -> Answer:
         """List what the token can see, and say so if that is not everything. The `probe` flag also contacts the bucket."""
@@ -173,6 +216,8 @@ class BackupEndpoints:
             return
         if is_isolated(state):
             yield _PAUSED
+        if not are_keys_withheld(state) and (problem := key_holders_problem(state)):
+            yield f"Every client gets the bucket's key until {problem}"
         own = load_secrets(self._store, state).volume_settings()[REPOSITORY]
         if (row := state.rows(CLUSTER_SETTINGS).get(REPOSITORY)) is None:
             yield "Volumes and images have no repository. Run `nomadpy backup enable`"
@@ -299,7 +344,9 @@ class BackupEndpoints:
             known_node(state, request.node_id, request.secret_id)
             secrets = load_secrets(self._store, state)
             grant = RelayGrant(
-                storage=secrets.storage,
+                storage=secrets.storage.without_key()
+                if are_keys_withheld(state)
+                else secrets.storage,
                 repositories=secrets.database_repositories(_namespace(state, request.namespace)),
                 tls_pem=secrets.relay_certificate + secrets.relay_key,
                 read_only=are_backups_read_only(state),

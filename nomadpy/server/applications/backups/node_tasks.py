@@ -13,7 +13,12 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.backups import RUN_TASK
 from nomadpy.runtime.errors import IndefiniteError, NomadError
 from nomadpy.server.kernel.core import Core
-from nomadpy.server.storage.backup_policy import has_current_settings, policy_of
+from nomadpy.server.storage.backup_policy import (
+    are_keys_withheld,
+    covers,
+    has_current_settings,
+    policy_of,
+)
 from nomadpy.server.storage.host_volumes.rules import backup_problem
 from nomadpy.state.tables.images import in_namespace
 
@@ -21,6 +26,7 @@ CALL_TIMEOUT_S = 30.0
 ATTEMPTS = 3
 RETRY_S = 5.0
 NODE_WAIT_S = 30
+_NO_NODE = "Not tested, because its node is not ready or lacks restic"
 
 
 class NodeTasks:
@@ -59,6 +65,8 @@ class NodeTasks:
 
     async def test(self, item: BackupItem, disk_bytes: int, download_bytes: int) -> TaskResult:
         """A test that cannot run is skipped rather than failed, because that says nothing about the backup."""
+        if item.kind == "repository" and are_keys_withheld(self._core.snapshot()):
+            return await self._test_repositories(item, download_bytes)
         if item.kind == "database":
             if (primary := await self.primary(item)) is None:
                 return TaskResult(note="Not tested, because the database has no primary")
@@ -74,11 +82,47 @@ class NodeTasks:
             )
             task = replace(task, kind=item.kind)
         else:
-            return TaskResult(note="Not tested, because its node is not ready or lacks restic")
+            return TaskResult(note=_NO_NODE)
+        return await self._try(replace(task, disk_bytes=disk_bytes, download_bytes=download_bytes))
+
+    async def _test_repositories(self, item: BackupItem, download_bytes: int) -> TaskResult:
+        """Each volume name has a repository, which only a node with such a volume can read."""
+        state = self._core.snapshot()
+        volumes = {
+            volume.name: volume
+            for volume in state.host_volumes(item.namespace)
+            if volume.last_backup_time and covers(state, volume)
+        }
+        results: dict[str, TaskResult] = {}
+        for name, volume in volumes.items():
+            # What a small repository leaves of its share goes to the later ones.
+            spent = sum(result.downloaded_bytes for result in results.values())
+            share = (download_bytes - spent) // (len(volumes) - len(results))
+            if node_id := await self._wait_for_node(replace(item, id=volume.id)):
+                task = BackupTask(
+                    id="",
+                    node_id=node_id,
+                    kind="repository",
+                    namespace=item.namespace,
+                    name=name,
+                    download_bytes=share,
+                )
+                results[name] = await self._try(task)
+            else:
+                results[name] = TaskResult(note=_NO_NODE)
+        errors = [f'Volume "{name}": {row.error}' for name, row in results.items() if row.error]
+        skipped_first = sorted(results.items(), key=lambda pair: pair[1].passed)
+        notes = [f'{row.note} (volume "{name}")' for name, row in skipped_first if row.note]
+        return TaskResult(
+            passed=bool(results) and all(result.passed for result in results.values()),
+            error=errors[0] if errors else "",
+            note=notes[0] if notes else "",
+            downloaded_bytes=sum(result.downloaded_bytes for result in results.values()),
+        )
+
+    async def _try(self, task: BackupTask) -> TaskResult:
         try:
-            return await self.run(
-                replace(task, disk_bytes=disk_bytes, download_bytes=download_bytes)
-            )
+            return await self.run(task)
         except IndefiniteError as error:
             return TaskResult(note=f"Not tested, because its node did not respond: {error.message}")
         except NomadError as error:

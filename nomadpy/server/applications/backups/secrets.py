@@ -18,21 +18,28 @@ from nomadpy.config.integrations import cluster_settings as settings
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.cluster.backups import (
+    SIGNED_ACCESS_FORMAT,
     ClusterBackupPolicy,
     EarlierRepository,
     EncryptionKeys,
     Storage,
 )
-from nomadpy.models.cluster.settings import StoredSetting
+from nomadpy.models.cluster.settings import ClientSettings, StoredSetting
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
-from nomadpy.server.storage.backup_policy import SECRETS, policy_row
+from nomadpy.server.storage.backup_policy import (
+    KEYS_WITHHELD,
+    SECRETS,
+    are_keys_withheld,
+    policy_row,
+)
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables.cluster_settings import settings_index
 
 NOT_ENABLED = "cluster backups are not enabled; run `nomadpy backup enable s3://BUCKET/PREFIX`"
+_IDENTITY = (settings.REPOSITORY, settings.PASSWORD)
 
 
 class Secrets(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,14 +115,24 @@ def load_secrets(store: SettingsStore, state: Snapshot) -> Secrets:
     return msgspec.json.decode(store.value(state, row), type=Secrets)
 
 
-def earlier_repositories(store: SettingsStore, state: Snapshot) -> list[EarlierRepository]:
-    """Return the restic locations that clients also restore from, unless the operator has chosen another repository."""
-    rows = state.rows(CLUSTER_SETTINGS)
-    if rows.get(SECRETS) is None or (row := rows.get(settings.REPOSITORY)) is None:
-        return []
+def for_clients(store: SettingsStore, state: Snapshot, general: ClientSettings) -> ClientSettings:
+    """Complete the clients' settings, unless the operator has chosen another repository for them."""
+    if state.rows(CLUSTER_SETTINGS).get(SECRETS) is None:
+        return general
     secrets = load_secrets(store, state)
-    is_ours = store.value(state, row) == secrets.volume_settings()[settings.REPOSITORY]
-    return secrets.earlier_volume_repositories() if is_ours else []
+    own = secrets.volume_settings()
+    if any(general.values.get(name) != own[name] for name in _IDENTITY):
+        return general
+    if are_keys_withheld(state):
+        return msgspec.structs.replace(general, values={}, storage=secrets.storage.without_key())
+    earlier = secrets.earlier_volume_repositories()
+    return msgspec.structs.replace(general, earlier_repositories=earlier)
+
+
+def withholds_key(state: Snapshot) -> bool:
+    """Whether a policy that is stored now gives clients no key. StorageKeeper changes that for a policy from before 0.6."""
+    is_new = state.rows(CLUSTER_SETTINGS).get(SECRETS) is None
+    return are_keys_withheld(state) or (is_new and state.log_format() >= SIGNED_ACCESS_FORMAT)
 
 
 def settings_write(
@@ -129,14 +146,15 @@ def settings_write(
     current = store.section(state, "volume_backups.")
     wanted = secrets.volume_settings()
     # A repository that the operator chose keeps its location and password.
-    identity = (settings.REPOSITORY, settings.PASSWORD)
     ours = previous.volume_settings() if previous else {}
-    if current and any(current.get(name) != ours.get(name) for name in identity):
+    if current and any(current.get(name) != ours.get(name) for name in _IDENTITY):
         wanted = current
     policy = msgspec.structs.replace(policy, keys_id=secrets.keys.id)
     if wanted != current:
         policy = msgspec.structs.replace(policy, stale_index=settings_index(state))
     rows = [store.row(name, value) for name, value in wanted.items()]
+    if withholds_key(state):
+        rows.append(KEYS_WITHHELD)
     return ClusterSettingsWrite(
         rows=[policy_row(policy), secrets.row(store), *rows],
         deleted=[name for name in current if name not in wanted],

@@ -18,25 +18,26 @@ def database_settings(
     keyring: Keyring, state: Snapshot, volume: HostVolume
 ) -> dict[str, str] | None:
     """Read the variable that `nomadpy/postgres/record.py` writes. Its `id`, NAME-SUFFIX, names the volumes."""
-    items = _items(keyring, state, volume)
+    items = settings_for(keyring, state, volume.namespace, volume.name)
     return items if items and items.get("id") == volume.name else None
 
 
 def is_superseded(keyring: Keyring, state: Snapshot, volume: HostVolume) -> bool:
     """Whether it holds a database's data from before a restore. That data keeps the backups that it had."""
-    history = (_items(keyring, state, volume) or {}).get("history", "")
+    history = (settings_for(keyring, state, volume.namespace, volume.name) or {}).get("history", "")
     return any(entry.startswith(f"{volume.name}@") for entry in history.split())
 
 
-def _items(keyring: Keyring, state: Snapshot, volume: HostVolume) -> dict[str, str] | None:
-    name = volume.name.rpartition("-")[0]
-    variable = state.variable(volume.namespace, f"nomad/jobs/{name}/postgres")
+def settings_for(
+    keyring: Keyring, state: Snapshot, namespace: str, database_id: str
+) -> dict[str, str] | None:
+    """Read the variable of the database that has or had an ID."""
+    name = database_id.rpartition("-")[0]
+    variable = state.variable(namespace, f"nomad/jobs/{name}/postgres")
     if variable is None or (root := state.root_key(variable.sealed.key_id)) is None:
         return None
     try:
-        items = keyring.decrypt(
-            keyring.open(root), volume.namespace, variable.path, variable.sealed
-        )
+        items = keyring.decrypt(keyring.open(root), namespace, variable.path, variable.sealed)
     except (ConfigError, CorruptionError):
         return None
     return dict(items)

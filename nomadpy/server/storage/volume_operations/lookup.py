@@ -6,11 +6,15 @@ from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
+from nomadpy.models.nodes.node import is_disposable
 from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
+from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.storage.backup_policy import are_keys_withheld
+from nomadpy.server.storage.backup_tickets import issue_ticket
 from nomadpy.server.storage.host_volumes.endpoints import NODE_TIMEOUT_S
 from nomadpy.server.storage.host_volumes.rules import (
     MAX_NAME,
@@ -27,6 +31,7 @@ class VolumeLookup:
         self._core = services.core
         self._router = services.router
         self._queries = services.queries
+        self._settings = SettingsStore(services.core, services.keyring)
 
     async def catch_up(self, request: calls.Read) -> None:
         """Any server answers a read, so it must first have the caller's earlier writes. Raises NoLeaderError."""
@@ -48,7 +53,8 @@ class VolumeLookup:
         # The namespace becomes part of the repository's path.
         if snapshot.namespace(namespace) is None:
             raise NotFoundError("namespace not found")
-        for node in snapshot.nodes():
+        # The node gets access to those backups, so one that is easier to steal comes last.
+        for node in sorted(snapshot.nodes(), key=is_disposable):
             if node.status == "ready" and not backup_problem(node):
                 return HostVolume(namespace=namespace, id="deleted", name=name, node_id=node.id)
         raise NotFoundError("backups are not enabled, or every node that can read them is down")
@@ -130,7 +136,12 @@ class VolumeLookup:
 
     async def backups(self, volume: HostVolume, delete: str = "") -> list[VolumeBackup]:
         """List the backups through the volume's node, after deleting one if requested."""
+        ticket = None
+        if are_keys_withheld(self._core.snapshot()):
+            now_ns = self._core.clock.now_ns()
+            ticket = issue_ticket(self._settings, volume, now_ns, may_delete=bool(delete))
         request = VolumeBackupsRequest(
+            ticket=ticket,
             node_id=volume.node_id,
             volume_id=volume.id,
             delete=delete,

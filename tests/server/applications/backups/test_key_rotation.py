@@ -3,6 +3,7 @@
 import asyncio
 import re
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -68,9 +69,9 @@ async def test_a_rotation_sends_clients_to_new_repositories_and_loses_no_key(buc
             with pytest.raises(error):
                 await world.call(methods.REPLACE_KEYS, KeysWrite(keys=keys))
         settings, grant = await credentials(store)
-        assert settings.values["volume_backups.password"] == second.password
-        assert settings.values["volume_backups.repository"].endswith(f"/volumes-{second.id}")
-        assert [row.password for row in settings.earlier_repositories] == [first.password]
+        assert (settings.values, settings.earlier_repositories) == ({}, [])
+        assert settings.storage.url == grant.storage.url == STORAGE.url
+        assert STORAGE.secret_access_key.encode() not in msgspec.json.encode([settings, grant])
         names = ("postgres/default", f"postgres-{second.id}/default", f"postgres-{second.id}/x")
         allowed = [bool(re.fullmatch(grant.repositories, f"prod/{name}")) for name in names]
         assert allowed == [True, True, False]

@@ -491,7 +491,9 @@ async def test_an_image_is_restored_from_its_backup_after_all_of_its_nodes_are_l
         async def add_node(name):
             await site.add_node(name, stack)
             node = list(site.nodes.values())[-1]
-            backups = ImageBackups(site.stores[node.id].blobs, group, lambda _: repository)
+            backups = ImageBackups(
+                site.stores[node.id].blobs, group, lambda _: asyncio.sleep(0, repository)
+            )
             site.stores[node.id].backups = lambda: backups
             await node.register(attributes={**node.node.attributes, RESTIC_ATTRIBUTE: "1"})
             return node.id
