@@ -107,6 +107,8 @@ class Mount(NamedTuple):
     nfs_options: tuple[tuple[str, str], ...] = ()
     is_shared: bool | None = None
     """Whether several instances may write to it at the same time, or None if that is unknown."""
+    key: str = ""
+    """What decrypts an `image`."""
 
 
 class CsiVolume(NamedTuple):

@@ -104,8 +104,8 @@ class SavedProject(msgspec.Struct, omit_defaults=True):
         """See `Uploader`."""
         return self.trees.get(path, Tree())
 
-    def upload(self, path: str) -> str:
-        """See `Uploader`."""
+    def upload(self, path: str, *, encrypt: bool = False) -> str:  # noqa: ARG002
+        """Return the earlier upload, whether or not it is encrypted."""
         if path not in self.uploads:
             raise InvalidRequestError(f"the cluster has no copy of {path}. {NEEDS_CHECKOUT}")
         return self.uploads[path]

@@ -74,8 +74,8 @@ class Uploader(Protocol):
     def scan(self, path: str) -> Tree:
         """Describe a directory or file."""
 
-    def upload(self, path: str) -> str:
-        """Return the reference of an image that contains it."""
+    def upload(self, path: str, *, encrypt: bool = False) -> str:
+        """Return the reference of an image that contains it. An encrypted one is named by `mounted_files.name_for`."""
 
 
 class Comparer(Protocol):

@@ -12,7 +12,8 @@ from nomadpy.models.access.grant import (
 
 RESERVED_MB = 1024
 """What a service without a memory limit reserves, and is limited to, where it cannot borrow memory."""
-NEWER_OPTIONS = ("post_start", "pre_stop", "writable_copies")
+ENCRYPTED_MOUNTS = "image_mount_key"
+NEWER_OPTIONS = ("post_start", "pre_stop", "writable_copies", ENCRYPTED_MOUNTS)
 """The `docker` options that a node must list in DOCKER_OPTIONS_ATTRIBUTE."""
 
 

@@ -54,14 +54,14 @@ _PUBLIC_OPTIONS = frozenset(
     for names in (
         "image image_path class jar_path namespace work_dir runtime",
         "ports network_mode network_aliases hostname extra_hosts dns_servers",
-        "volumes image_mount volume_subpath seed_volumes writable_copies tmpfs devices",
+        "volumes volume_subpath seed_volumes writable_copies tmpfs devices",
         "cap_add cap_drop security_opt pid_mode ipc_mode uts_mode userns_mode",
     )
     for name in names.split()
 )
 """The entries of a `config` block that say what runs, and what it can reach. Any other text in the block is secret."""
-_MOUNT_OPTIONS = ("mount", "mounts")
-_PUBLIC_IN_MOUNTS = ("type", "source", "target")
+_MOUNT_OPTIONS = ("mount", "mounts", "image_mount")
+_PUBLIC_IN_MOUNTS = ("type", "source", "target", "image", "file")
 
 _OWN_KEY_PREFIX = "nomadpy_"
 """Starts the metadata that says what a job is, such as a member of a stack."""

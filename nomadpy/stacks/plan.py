@@ -513,7 +513,8 @@ def _masked(part: Any) -> Any:
         ]
     if not isinstance(part, dict):
         return part
-    if str(part.get("Name")).lower().startswith(_HIDDEN):
+    name = str(part.get("Name")).lower()
+    if name.startswith(_HIDDEN) or (name.startswith("image_mount") and "key" in name):
         return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
     return {key: _masked(value) for key, value in part.items()}
 

@@ -5,12 +5,16 @@ import os
 import pytest
 
 from nomadpy.importers.model import slug
+from nomadpy.importers.report import BLOCKER
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, StackStorage, Tree
+from nomadpy.importers.target import ENCRYPTED_MOUNTS, Cluster
 from nomadpy.jobspec.host_paths import why_not_data
+from nomadpy.pki import mounted_files
 from nomadpy.stacks.building.data_images import scan
 from nomadpy.stacks.deployed import mounts_of
 from tests.support.import_samples import imported
 
+OLD_NODES = Cluster(missing_options=frozenset([ENCRYPTED_MOUNTS]))
 VOLUME = Backing("volume", "s-dir-d")
 
 
@@ -20,11 +24,11 @@ class Uploads:
     def scan(self, path):
         return Tree("new", 1 << 30)
 
-    def upload(self, path):
-        return f"image-of-{path}"
+    def upload(self, path, *, encrypt=False):
+        return f"{mounted_files.name_for('new') if encrypt else 'image'}-of-{path}"
 
 
-def convert(volumes, deployed=None, extra="", **options):
+def convert(volumes, deployed=None, extra="", cluster=OLD_NODES, **options):
     storage = StackStorage(
         deployed or Deployed(), uploader=Uploads(), mounts_images=True, **options
     )
@@ -32,7 +36,7 @@ def convert(volumes, deployed=None, extra="", **options):
     result = imported(
         "compose",
         text,
-        options={"compose_semantics": True, "storage": lambda _: storage},
+        options={"compose_semantics": True, "storage": lambda _: storage, "cluster": cluster},
         D=os.getcwd(),
     )
     return mounts_of(result.stack.jobs[0].job)["a"], storage, result
@@ -164,11 +168,36 @@ def test_the_digest_in_a_shortened_volume_name_is_not_a_generation():
         ("key.js", False),
     ],
 )
-def test_a_likely_secret_that_goes_through_the_image_store_is_reported(
+def test_a_likely_secret_is_not_uploaded_until_every_node_can_decrypt_it(
     tmp_path, monkeypatch, name, is_secret
 ):
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / name).write_text("x")
     monkeypatch.setattr(Uploads, "scan", lambda *_: scan(str(tmp_path / "site")))
-    _, _, result = convert(["./d:/d:ro"])
-    assert any(f'"{name}" looks like a secret' in row.reason for row in result.report) == is_secret
+    _, _, result = convert(["./d:/d:ro"], cluster=OLD_NODES)
+    rows = [row for row in result.report if f'"{name}" looks like a secret' in row.reason]
+    assert [row.kind for row in rows] == ([BLOCKER] if is_secret else [])
+
+
+@pytest.mark.parametrize(
+    ("deployed", "secret", "cluster", "is_encrypted"),
+    [
+        ("", "", Cluster(), True),
+        ("files-old", "", Cluster(), True),
+        ("files-new", "", Cluster(), False),
+        ("files-new", "tls.key", Cluster(), True),
+        ("", "", OLD_NODES, False),
+    ],
+)
+def test_an_upload_is_encrypted_unless_that_needs_a_needless_restart_or_newer_nodes(
+    monkeypatch, deployed, secret, cluster, is_encrypted
+):
+    monkeypatch.setattr(Uploads, "scan", lambda *_: Tree("new", 1 << 30, secret=secret))
+    running = {"a": {"/d": Backing("files", f"nomadpy.internal/{deployed}@sha256:0", True)}}
+    _, _, result = convert(
+        ["./d:/d:ro"], Deployed(mounts=running if deployed else {}), cluster=cluster
+    )
+    [group] = result.stack.jobs[0].job["TaskGroups"]
+    [mount] = group["Tasks"][0]["Config"]["image_mount"]
+    assert mount.get("key") == (mounted_files.key_for("new") if is_encrypted else None)
+    assert (ENCRYPTED_MOUNTS in str(group.get("Constraints"))) == is_encrypted

@@ -10,9 +10,12 @@ import asyncio
 import hashlib
 import os
 import shutil
+import tarfile
 import tempfile
+from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from nomadpy.agent.drivers.base import DriverError, Preparing, TaskConfig
 from nomadpy.agent.drivers.docker.engine import DockerEngine
@@ -21,6 +24,9 @@ from nomadpy.agent.drivers.docker.image.images import Images
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig, ImageMount
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.images import DATA_DIRECTORY
+from nomadpy.pki import mounted_files
+
+_GZIP_MAGIC = b"\x1f\x8b\x08"
 
 
 async def unpack_images(
@@ -39,13 +45,39 @@ async def unpack_images(
         image = await images.ensure(task, source, preparing)
         try:
             staging = await asyncio.to_thread(_new_staging, directory.parent)
-            await copy_from_image(engine, task, image.id, DATA_DIRECTORY, staging)
+            fill = partial(_unseal, engine, mount, directory.parent) if mount.key else None
+            await copy_from_image(engine, task, image.id, DATA_DIRECTORY, staging, fill)
             await asyncio.to_thread(os.rename, staging, directory)
         except OSError as cause:
             message = f"failed to unpack the files for {mount.target}: {cause}"
             raise DriverError(message, recoverable=True) from cause
         finally:
             images.release(image.id)
+
+
+async def _unseal(engine: DockerEngine, mount: ImageMount, scratch: Path, container: str) -> None:
+    """Decrypt the archive in a helper container's image, and have Docker extract it there."""
+    with tempfile.TemporaryFile(dir=scratch) as plain:
+        with tempfile.TemporaryFile(dir=scratch) as sealed:
+            chunks = engine.read_files(container, f"/{mounted_files.SEALED_FILE}")
+            async with aclosing(chunks):
+                async for chunk in chunks:
+                    await asyncio.to_thread(sealed.write, chunk)
+            await asyncio.to_thread(_decrypt, mount, sealed, plain)
+        await engine.write_files(container, "/", plain)
+
+
+def _decrypt(mount: ImageMount, sealed: IO[bytes], plain: IO[bytes]) -> None:
+    """sealed: a tar archive with the encrypted file. Raises DriverError and OSError."""
+    sealed.seek(0)
+    with suppress(tarfile.TarError, ValueError), tarfile.open(fileobj=sealed, mode="r:") as archive:
+        member = archive.next()
+        if member and member.isfile() and (file := archive.extractfile(member)):
+            mounted_files.decrypt(mount.key, file, plain)
+    plain.seek(0)
+    if plain.read(len(_GZIP_MAGIC)) != _GZIP_MAGIC:
+        raise DriverError(f"image_mount {mount.target}: the key does not decrypt this image")
+    plain.seek(0)
 
 
 def add_image_binds(

@@ -31,8 +31,10 @@ from nomadpy.importers.stack_storage import (
     base_name,
     is_copy,
 )
+from nomadpy.importers.target import ENCRYPTED_MOUNTS
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.allocations.written_file import MAX_SAVED_BYTES
+from nomadpy.pki import mounted_files
 from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS
 
 __all__ = ["MAX_CARRIED_BYTES", "MAX_COPIED_BYTES"]
@@ -397,13 +399,34 @@ class Bind:
         if uploader is None or not self._storage.mounts_images or not self._can_upload():
             return []
         self._storage.paths[self._key] = Backing("files", self._volume)
-        if secret := self._scan().secret:
-            self._entry.differs(
-                f'it goes through the image store, which is not encrypted, and "{secret}" looks like a '
-                "secret; move that file to the `secrets` section"
+        tree = self._scan()
+        can_encrypt = ENCRYPTED_MOUNTS not in self._inputs.cluster.missing_options
+        is_deployed = any(f"/files-{tree.digest}@" in old.source for old in self._running)
+        if tree.secret and not can_encrypt:
+            remark = self._entry.differs if is_deployed else self._entry.blocks
+            remark(
+                f'"{tree.secret}" looks like a secret, and not every node supports encrypted uploads; '
+                "upgrade the cluster, or move that file to the `secrets` section"
             )
-        image, size = uploader.upload(self._path), self._scan().size_bytes
-        return [Mount("image", image, self._mount.target, True, file=file, size_bytes=size)]
+        # Encrypting files that already run unencrypted restarts their service, so it needs a reason.
+        encrypt = can_encrypt and (bool(tree.secret) or not is_deployed)
+        image = uploader.upload(self._path, encrypt=encrypt)
+        key = (
+            mounted_files.key_for(tree.digest)
+            if mounted_files.name_for(tree.digest) in image
+            else ""
+        )
+        return [
+            Mount(
+                "image",
+                image,
+                self._mount.target,
+                True,
+                file=file,
+                size_bytes=tree.size_bytes,
+                key=key,
+            )
+        ]
 
     def _as_host_path(self, path: str) -> list[Mount]:
         is_mappable = not (self._in_project or self._deployed_host_path() or self._why_not_data())

@@ -18,7 +18,7 @@ from nomadpy.importers.model import (
     Workload,
 )
 from nomadpy.importers.source import Field
-from nomadpy.importers.target import NEWER_OPTIONS
+from nomadpy.importers.target import ENCRYPTED_MOUNTS, NEWER_OPTIONS
 from nomadpy.jobspec.docker_needs import ALLOW_LISTS, ALLOWED_PATHS, needs_of
 from nomadpy.models.access.grant import (
     GRANTS_ATTRIBUTE,
@@ -188,7 +188,8 @@ def add_placement(project: Project, workload: Workload) -> None:
     granted = granted_to(project.inputs.stack_name(workload.id), project.inputs.cluster.grants)
     accesses = set()
     for container in group.containers:
-        if options := ",".join(filter(container.options.get, NEWER_OPTIONS)):
+        used = container.options | {ENCRYPTED_MOUNTS: any(mount.key for mount in container.mounts)}
+        if options := ",".join(filter(used.get, NEWER_OPTIONS)):
             group.rules.append(Rule(f"attr.{DOCKER_OPTIONS_ATTRIBUTE}", "set_contains", options))
         paths = [
             f"{mount.source}::{'ro' if mount.read_only else 'rw'}"

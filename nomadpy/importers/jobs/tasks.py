@@ -187,7 +187,13 @@ def _docker(container: Container, group: Group, hosts: list[str]) -> Block:
     )
     for mount in container.mounts:
         if mount.kind == "image":
-            config.add("image_mount", image=mount.source, target=mount.target, file=mount.file)
+            config.add(
+                "image_mount",
+                image=mount.source,
+                target=mount.target,
+                file=mount.file,
+                key=mount.key,
+            )
         elif mount.subpath and mount.kind != "scratch":
             config.add("volume_subpath", target=mount.target, path=mount.subpath)
     return config

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import hashlib
 import io
 import json
@@ -11,8 +12,9 @@ import stat
 import tarfile
 import tempfile
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import IO
+from typing import IO, cast
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
@@ -24,7 +26,9 @@ from nomadpy.models.allocations.written_file import (
     WrittenFile,
 )
 from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
+from nomadpy.pki import mounted_files
 from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS, TreeDigest
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace
@@ -60,12 +64,13 @@ class DataImages:
         self.scan(path)
         return self._contents[path]
 
-    def upload(self, path: str) -> str:
+    def upload(self, path: str, *, encrypt: bool = False) -> str:
         """See `Uploader`. Raises CliError.
 
         The image is named after the contents, so that a new checkout with other timestamps reuses it.
         """
-        name = f"files-{self.scan(path).digest}"
+        digest = self.scan(path).digest
+        name = mounted_files.name_for(digest) if encrypt else f"files-{digest}"
         if self.dry_run:
             return name
         listed = readable(self._client, "/v1/images", namespace=self._namespace, prefix=name) or ()
@@ -73,7 +78,11 @@ class DataImages:
         if ready:
             self.uploads[path] = max(ready, key=lambda image: len(image["Jobs"]))["Reference"]
         else:
-            self.uploads[path] = self.upload_layer(name, path, lambda out: write_layer(path, out))
+            key = mounted_files.key_for(digest)
+            write = (
+                partial(write_sealed_layer, path, key) if encrypt else partial(write_layer, path)
+            )
+            self.uploads[path] = self.upload_layer(name, path, write)
         return self.uploads[path]
 
     def upload_layer(self, name: str, source: str, write: Callable[[IO[bytes]], None]) -> str:
@@ -136,6 +145,23 @@ def write_layer(path: str, layer: IO[bytes]) -> None:
     with tarfile.open(fileobj=layer, mode="w") as archive:
         for name, file, _ in _walk(path):
             archive.add(file, f"{_ROOT}/{name}".rstrip("/"), recursive=False)
+
+
+def write_sealed_layer(path: str, key: str, layer: IO[bytes]) -> None:
+    """Write a tar archive whose only file is the encrypted result of `write_layer`."""
+    with tempfile.TemporaryFile() as sealed:
+        with tempfile.TemporaryFile() as packed:
+            # The upload cannot compress encrypted data.
+            with gzip.GzipFile(fileobj=packed, mode="wb", compresslevel=1, mtime=0) as plain:
+                write_layer(path, cast("IO[bytes]", plain))
+            packed.seek(0)
+            iv = SystemEntropy().token_bytes(mounted_files.IV_BYTES)
+            mounted_files.encrypt(key, iv, packed, sealed)
+        info = tarfile.TarInfo(mounted_files.SEALED_FILE)
+        info.size = sealed.tell()
+        sealed.seek(0)
+        with tarfile.open(fileobj=layer, mode="w") as archive:
+            archive.addfile(info, sealed)
 
 
 def write_file_layer(name: str, file: WrittenFile, layer: IO[bytes]) -> None:

@@ -9,6 +9,7 @@ from nomadpy.agent.drivers.docker.policy import (
     DockerTaskConfig,
 )
 from nomadpy.models.images import parse_reference
+from nomadpy.pki import mounted_files
 
 
 def config_errors(config: dict[str, Any]) -> list[str]:
@@ -46,6 +47,8 @@ def config_errors(config: dict[str, Any]) -> list[str]:
             )
         if not files.target.startswith("/") or ":" in files.target:
             errors.append(f"image_mount {files.target}: target must be absolute and have no colon")
+        if files.key and not mounted_files.is_key(files.key):
+            errors.append(f"image_mount {files.target}: key must have 64 hexadecimal digits")
         if files.file == ".." or {"/", ":", "\0"} & set(files.file):
             errors.append(
                 f"image_mount {files.target}: file must be a name without a slash or colon"

@@ -13,6 +13,7 @@ import os
 import posixpath
 import shutil
 import tempfile
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -97,9 +98,17 @@ class Seeder:
 
 
 async def copy_from_image(
-    engine: DockerEngine, task: TaskConfig, image: str, path: str, directory: str
+    engine: DockerEngine,
+    task: TaskConfig,
+    image: str,
+    path: str,
+    directory: str,
+    fill: Callable[[str], Awaitable[None]] | None = None,
 ) -> None:
-    """Copy the image's files at `path` into an empty host directory, durably. Raises DriverError and OSError."""
+    """Copy the image's files at `path` into an empty host directory, durably. Raises DriverError and OSError.
+
+    fill: gets the helper container's ID, and writes more files to `path` in it.
+    """
     labels = container_labels(task, [])
     # Opened first, because the copy can change the directory's owner.
     descriptor = await asyncio.to_thread(os.open, directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -111,7 +120,12 @@ async def copy_from_image(
                 "Labels": labels,
                 "HostConfig": {"NetworkMode": "none", "Mounts": [{**mount, "Target": path}]},
             }
-            await engine.remove(await engine.create("", request, timeout_s=_COPY_TIMEOUT_S))
+            container = await engine.create("", request, timeout_s=_COPY_TIMEOUT_S)
+            try:
+                if fill:
+                    await fill(container)
+            finally:
+                await engine.remove(container)
         flush = os.fsync if await asyncio.to_thread(_is_empty, descriptor) else libc.syncfs
         await asyncio.to_thread(flush, descriptor)
     finally:
