@@ -86,6 +86,7 @@ class Cluster(NamedTuple):
     tokens: dict[str | frozenset[str], str]
     names: dict[str, str]
     session: aiohttp.ClientSession
+    client: Node
 
 
 class Response(NamedTuple):
@@ -230,7 +231,7 @@ async def cluster(directory: Path, client_config: str = "") -> AsyncIterator[Clu
         }
         nodes = {"leader": apis[not first], "follower": apis[first], "client": apis[2]}
         try:
-            yield Cluster(nodes, tokens, names, session)
+            yield Cluster(nodes, tokens, names, session, node)
         finally:
             # Tasks outlive their agent, and their directories contain mounts.
             await send_request(session, "DELETE", f"{apis[0]}/v1/job/web?namespace=red", root)
