@@ -25,6 +25,7 @@ from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG, OFF, IngressSettin
 from nomadpy.agent.proxy.table import ANYWHERE, ServiceKey, Table, key_of
 from nomadpy.models.network.certificates import Bundle, ChallengeRequest, ChallengeStatus
 from nomadpy.models.network.ingress import (
+    EXCLUDED_ATTRIBUTE,
     FLOATING_ATTRIBUTE,
     HAPROXY_ATTRIBUTE,
     PROBLEMS_ATTRIBUTE,
@@ -104,6 +105,7 @@ class IngressController:
         """The backends that get no requests, because HAProxy failed to load their access rules."""
         self._problems: list[str] = []
         self._is_drained = False
+        self._is_excluded = False
         self._floating: FloatingIp | None = None
         if settings.floating_ip or (haproxy.directory / KEEPALIVED_CONFIG).exists():
             from nomadpy.agent.ingress import floating_ip
@@ -112,10 +114,12 @@ class IngressController:
                 haproxy, settings, node_address, self._changed.set
             )
 
-    def set_role(self, peers: list[FloatingPeer], *, is_drained: bool) -> None:
+    def set_role(
+        self, peers: list[FloatingPeer], *, is_drained: bool, is_excluded: bool = False
+    ) -> None:
         """Record whether this node should get traffic, and which nodes share floating IPs."""
-        if is_drained != self._is_drained:
-            self._is_drained = is_drained
+        if (is_drained, is_excluded) != (self._is_drained, self._is_excluded):
+            self._is_drained, self._is_excluded = is_drained, is_excluded
             self._changed.set()
         if self._floating is not None:
             self._floating.peers, self._floating.is_drained = peers, is_drained
@@ -293,6 +297,9 @@ class IngressController:
     async def _reconcile(self, problems: list[str]) -> None:
         haproxy, program, desired = self.haproxy, self._program, self._desired
         haproxy.reap()
+        if self._is_excluded:
+            # HAProxy may keep running for host names, which need none of these keys.
+            self._certificates.forget()
         if desired is None:
             # The servers have not responded yet, so keep serving the last configuration.
             if program and haproxy.is_configured and await haproxy.api.worker() is None:
@@ -446,6 +453,8 @@ class IngressController:
         attributes = {HAPROXY_ATTRIBUTE: self._program.version} if self._program else {}
         if self._floating is not None and self._floating.attribute:
             attributes[FLOATING_ATTRIBUTE] = self._floating.attribute
+        if self._is_excluded:
+            attributes = {EXCLUDED_ATTRIBUTE: "true"}
         if problems:
             public = (re.sub(r"(?s)\n.*", " (see the agent's log)", text) for text in problems)
             attributes[PROBLEMS_ATTRIBUTE] = "; ".join(list(dict.fromkeys(public))[:5])

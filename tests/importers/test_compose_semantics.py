@@ -148,6 +148,14 @@ def test_traefik_labels_become_a_route_and_replace_traefik():
     assert (label, route.host_names, len(result.stack.jobs)) == ("81", ["a.example"], 1)
 
 
+def test_a_route_to_an_https_port_opts_out_of_verification():
+    scheme = "traefik.http.services.x.loadbalancer.server.scheme=https"
+    port = "traefik.http.services.x.loadbalancer.server.port=81, traefik.http.routers.r.service=x"
+    for labels, opts_out in ((port, False), (f"{port}, {scheme}", True)):
+        result = service(f"labels: [{ROUTE}, {labels}], depends_on: [t]", f"{TRAEFIK}}}")
+        assert ("nomadpy.ingress.unverified-backend" in str(result.stack.jobs)) == opts_out
+
+
 @pytest.mark.parametrize(
     ("label", "extra"),
     [

@@ -145,6 +145,18 @@ def test_the_nodes_ipv6_addresses_come_from_their_interfaces(monkeypatch):
     assert OWN_IPV6 not in entrances.preferred
 
 
+def test_a_node_that_serves_no_routes_is_not_a_target_for_dns(monkeypatch):
+    stub = {"Status": "ready", "NodePool": "workers"}
+    routes = {
+        "GET /v1/nodes": [stub | {"ID": name, "Address": f"192.0.2.{name}"} for name in "12"],
+        "GET /v1/node/1": {"Attributes": {"ingress.excluded": "true"}},
+        "GET /v1/node/2": {"Attributes": {"ingress.haproxy.version": "3.2"}},
+    }
+    with fake_agent(routes, monkeypatch) as agent:
+        entrances = url_checks.find_entrances(Client(Settings(agent.address)))
+    assert entrances.known & {"192.0.2.1", "192.0.2.2"} == {"192.0.2.2"}
+
+
 def test_a_resolver_that_hangs_is_not_awaited(monkeypatch):
     released = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: released.wait())

@@ -265,7 +265,9 @@ class NodeProxy:
         if self.ingress is not None:
             routes = [reachable_route(route, *location) for route in known.routes]
             self.ingress.set_role(
-                known.floating_peers, is_drained=location[0] in known.drained_nodes
+                known.floating_peers,
+                is_drained=location[0] in known.drained_nodes,
+                is_excluded=known.is_excluded,
             )
             table = await self.ingress.take(routes, table)
             if routes and table.haproxy_sockets:

@@ -33,10 +33,15 @@ from nomadpy.importers.model import (
     slug,
 )
 from nomadpy.models.allocations.reserved_directories import SCRATCH_DIR
-from nomadpy.models.network.ingress import PARTIAL_SEGMENTS_TAG
+from nomadpy.models.network.ingress import PARTIAL_SEGMENTS_TAG, UNVERIFIED_BACKEND_TAG
 from nomadpy.models.network.middleware import REFUSE_ALL
 from nomadpy.models.network.policy import FALLBACK_TAG
-from nomadpy.models.network.service_tags import AWAIT_PORT_TAG, PRIVATE_PORTS_KEY, REQUIRE_PORT_TAG
+from nomadpy.models.network.service_tags import (
+    AWAIT_PORT_TAG,
+    PRIVATE_PORTS_KEY,
+    PUBLIC_PORTS_KEY,
+    REQUIRE_PORT_TAG,
+)
 from nomadpy.models.nodes.node import (
     CLUSTER_NAMES,
     FEATURES_ATTRIBUTE,
@@ -56,7 +61,10 @@ _LOGS_MB = 100
 
 def group_block(group: Group, workload: Workload, names: Names, variables: Variables) -> Block:
     """Return the `group` block, including its tasks."""
-    private = " ".join(label for label, port in group.ports.items() if port.is_private)
+    access = {
+        PUBLIC_PORTS_KEY: [label for label, port in group.ports.items() if port.is_public],
+        PRIVATE_PORTS_KEY: [label for label, port in group.ports.items() if port.is_private],
+    }
     block = Block(
         "group",
         group.name,
@@ -64,7 +72,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         max_run_duration=duration(group.longest_s) if group.longest_s else None,
         shutdown_delay=duration(group.shutdown_delay_s) if group.shutdown_delay_s else None,
         on_interruption=group.on_interruption or None,
-        meta=group.meta | ({PRIVATE_PORTS_KEY: private} if private else {}),
+        meta={key: " ".join(labels) for key, labels in access.items() if labels} | group.meta,
     )
     for wait in group.waits:
         # If a dependency recovers later, the services that depend on it should still start.
@@ -255,6 +263,9 @@ def _services(group: Group, workload: Workload, names: Names) -> Iterator[Block]
         for index, route in enumerate(endpoint.routes, 1):
             route_name = slug(endpoint.service, f"route{index}", longest=63)
             tags = [PARTIAL_SEGMENTS_TAG] if route.matches_partial_segments else []
+            if route.protocol == "https":
+                # No imported format names the instances' CA.
+                tags.append(UNVERIFIED_BACKEND_TAG)
             if REFUSE_ALL not in route.middleware:
                 tags += [f"{REQUIRE_PORT_TAG}{port}" for port in endpoint.gated_ports]
             routed = Block("service", name=route_name, **address, tags=tags)

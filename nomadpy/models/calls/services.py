@@ -87,6 +87,8 @@ class ProxyTable(Call, frozen=True, kw_only=True, omit_defaults=True):
     routes: list[Route] = []
     drained_nodes: list[str] = []
     floating_peers: list[FloatingPeer] = []
+    is_excluded: bool = False
+    """This node may not serve ingress routes, so it gets none."""
 
 
 class NameTable(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -14,6 +14,10 @@ INGRESS_FORMAT = 10
 BACKEND_CA_FORMAT = 12
 HAPROXY_ATTRIBUTE = "ingress.haproxy.version"
 """The node attribute that is set if the node can serve routes."""
+POOL_META = "nomadpy_ingress"
+"""With "true" in a node pool's metadata, the hosts that joined with its token serve routes, and get every site's key."""
+EXCLUDED_ATTRIBUTE = "ingress.excluded"
+"""The node attribute that is set if the node serves no routes because its pool lacks POOL_META."""
 FLOATING_ATTRIBUTE = "unique.ingress.floating_ip"
 """`FLOATING_IP STATE via OWN_ADDRESS`, where the state is active, standby or stopped."""
 PROBLEMS_ATTRIBUTE = "unique.ingress.problems"
@@ -27,6 +31,8 @@ EXACT = "/?"
 """The suffix that makes a prefix match exactly one path. Paths never contain a question mark."""
 PARTIAL_SEGMENTS_TAG = "nomadpy.ingress.partial-segments"
 """The service tag that makes /admin in its `ingress` block also match /admin.php, as in Traefik."""
+UNVERIFIED_BACKEND_TAG = "nomadpy.ingress.unverified-backend"
+"""The service tag that allows `protocol = "https"` without `backend_ca`."""
 MAX_PREFIXES = 500
 """The maximum number of host name and path combinations per service."""
 

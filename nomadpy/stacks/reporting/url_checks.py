@@ -22,12 +22,14 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.models.network.certificates import IngressCertificate
 from nomadpy.models.network.ingress import (
+    EXCLUDED_ATTRIBUTE,
     FLOATING_ATTRIBUTE,
     HAPROXY_ATTRIBUTE,
     PROBLEMS_ATTRIBUTE,
     IngressRoute,
 )
 from nomadpy.models.network.overlay import PUBLIC_ATTRIBUTE
+from nomadpy.models.nodes.node import DEFAULT_POOL
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.reporting.declared_ports import closed_ports
 from nomadpy.stacks.reporting.probes import Probe, in_background, probe_port, probe_url, resolve
@@ -194,10 +196,18 @@ def find_entrances(client: Client) -> Entrances:
     reached = resolve(host.hostname or "") or []
     stubs = [stub for stub in list_nodes(client, optional=True) if stub.address]
     floating, serving, conflicting = list[str](), [], set[str]()
-    ipv6 = list[str]()
-    for stub in [stub for stub in stubs if stub.status == "ready"][:_MAX_NODES]:
+    ipv6, excluded = list[str](), set[str]()
+    # Other pools may have many nodes, and none that serves routes.
+    ready = sorted(
+        (stub for stub in stubs if stub.status == "ready"),
+        key=lambda stub: stub.node_pool != DEFAULT_POOL,
+    )
+    for stub in ready[:_MAX_NODES]:
         node = find(client, f"/v1/node/{stub.id}", optional=True) or {}
         attributes = node.get("Attributes") or {}
+        if EXCLUDED_ATTRIBUTE in attributes:
+            excluded.add(stub.id)
+            continue
         networks = (node.get("NodeResources") or {}).get("Networks") or ()
         ipv6 += [network["IP"] for network in networks if ":" in network.get("IP", "")]
         address = attributes.get(PUBLIC_ATTRIBUTE, stub.address)
@@ -210,7 +220,7 @@ def find_entrances(client: Client) -> Entrances:
         dict.fromkeys([*floating, *reached, *serving]),
         key=lambda address: (is_loopback(address), address in conflicting),
     )
-    known = {*preferred, *(stub.address for stub in stubs)}
+    known = {*preferred, *(stub.address for stub in stubs if stub.id not in excluded)}
     if not is_local(client):
         known = {address for address in known if not is_loopback(address)}
     ipv6 = [address for address in ipv6 if not is_loopback(address)]

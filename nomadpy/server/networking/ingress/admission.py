@@ -8,7 +8,15 @@ from collections.abc import Iterable, Sequence
 from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job, all_services
-from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE, PROBLEMS_ATTRIBUTE, Route
+from nomadpy.models.jobs.service import Service
+from nomadpy.models.network.ingress import (
+    EXCLUDED_ATTRIBUTE,
+    HAPROXY_ATTRIBUTE,
+    POOL_META,
+    PROBLEMS_ATTRIBUTE,
+    UNVERIFIED_BACKEND_TAG,
+    Route,
+)
 from nomadpy.models.network.middleware import DEFINITIONS, MIDDLEWARE_FORMAT, plain_name
 from nomadpy.models.network.overlay import NAT_ATTRIBUTE
 from nomadpy.models.nodes.host_ports import host_names
@@ -76,6 +84,27 @@ def with_translated_tags(
     errors = tag_conflicts(reads, marked, namespace, dialects, may_read)
     errors += host_name_quota_errors(reads, marked, functools.partial(routed_host_names, dialects))
     return (with_tags_version(job, (), "") if errors else marked), errors
+
+
+def unverified_backend_errors(reads: Reads, job: Job) -> list[str]:
+    """Reject HTTPS to instances without a CA, unless the service opts out or is already deployed that way."""
+    previous = reads.job(job.namespace, job.id)
+    deployed = {service.name for service in _unverified_services(previous)} if previous else set()
+    return [
+        f'the ingress cannot verify the certificates of service "{service.name}": set backend_ca in its '
+        f'ingress block, or to accept any certificate, add the tag "{UNVERIFIED_BACKEND_TAG}"'
+        for service in _unverified_services(job)
+        if service.name not in deployed and UNVERIFIED_BACKEND_TAG not in (service.tags or ())
+    ]
+
+
+def _unverified_services(job: Job) -> list[Service]:
+    return [
+        service
+        for group in job.task_groups or ()
+        for _, service in service_blocks(group)
+        if (block := service.ingress) and block.protocol == "https" and block.backend_ca is None
+    ]
 
 
 def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
@@ -177,7 +206,13 @@ def missing_certificate(reads: Reads, route: Route) -> str:
 
 def missing_haproxy(reads: Reads) -> list[str]:
     """Return a warning if some ready nodes cannot serve routes."""
-    ready = [node for node in reads.nodes() if node.status == "ready"]
+    everyone = [node for node in reads.nodes() if node.status == "ready"]
+    ready = [node for node in everyone if EXCLUDED_ATTRIBUTE not in (node.attributes or {})]
+    if everyone and not ready:
+        return [
+            "no node serves ingress routes, because all of them joined with a pool's token: "
+            f'set {POOL_META} = "true" in the meta block of a pool that may have the sites\' keys'
+        ]
     count = sum(HAPROXY_ATTRIBUTE not in (node.attributes or {}) for node in ready)
     if not count:
         return []
@@ -234,7 +269,8 @@ class RouteRule(AdmissionRule):
     def errors(self, job: Job, submission: Submission) -> Iterable[str]:
         """See AdmissionRule."""
         names_of = functools.partial(routed_host_names, submission.settings.ingress_tags)
-        return host_name_quota_errors(submission.snapshot, job, names_of)
+        yield from host_name_quota_errors(submission.snapshot, job, names_of)
+        yield from unverified_backend_errors(submission.snapshot, job)
 
     def conflicts(self, job: Job, submission: Submission) -> Iterable[str]:
         """See AdmissionRule."""

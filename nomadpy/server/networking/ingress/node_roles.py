@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 from nomadpy.models import gotime
-from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, FloatingPeer
+from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, POOL_META, FloatingPeer
 from nomadpy.models.nodes.node import Node, is_drained, is_suspect, reboots_in_place
+from nomadpy.pki.roles import Identity
 from nomadpy.state.catalog.nodes import host_of, node_address
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import NODES
+from nomadpy.state.schema import NODE_POOLS, NODES
 from nomadpy.state.tables import restore_mode
 
 WATCHED: list[Key] = [("by", NODES.name, index, True) for index in ("drained", "floating_ip")]
 _HANDOVER_NS = 30 * 10**9
+
+
+def may_serve(reads: Reads, peer: Identity) -> bool:
+    """Whether an agent gets the routes and their keys. Its certificate decides, because a host can report anything."""
+    if not peer.node_pool:
+        return True
+    pool = reads.node_pool(peer.node_pool)
+    return pool is not None and (pool.meta or {}).get(POOL_META) == "true"
+
+
+def watched_for(peer: Identity) -> list[Key]:
+    """Return what `may_serve` depends on."""
+    return [("table", NODE_POOLS.name)] if peer.node_pool else []
 
 
 def drained_nodes(reads: Reads) -> list[str]:

@@ -29,7 +29,7 @@ from nomadpy.server.networking.ingress.route_table import (
     watched_by,
     with_instances,
 )
-from nomadpy.server.networking.network.closed_ports import ISOLATED_ENDPOINTS
+from nomadpy.server.networking.network.closed_ports import SOURCE_TABLES, watched_endpoints
 from nomadpy.server.networking.network.proxy_policy import ProxyPolicy
 from nomadpy.server.networking.services import expected_instances
 from nomadpy.state.engine.memo import Memo, SingleMemo
@@ -49,7 +49,7 @@ MAX_WATCHED = 100
 """The maximum number of services to watch individually. Beyond it, any registration wakes the
 readers.
 """
-_SOURCE_TABLES = ("jobs", "services", "nodes", "alloc_endpoints")
+_SOURCE_TABLES = ("jobs", "services", "nodes", *SOURCE_TABLES)
 _GRANT_TABLES = ("acl_policies", "namespaces")
 
 
@@ -82,7 +82,9 @@ class Proxies:
         self._refusing: set[expected_instances.Name] = set()
         services.router.register(proxies.TABLE, self.table)
 
-    async def table(self, _: CallContext, request: calls.ProxyTableRequest) -> calls.ProxyTable:
+    async def table(
+        self, context: CallContext, request: calls.ProxyTableRequest
+    ) -> calls.ProxyTable:
         """Answer when the table differs from the one that the node has."""
         await self._queries.caught_up()
         snapshot = self._core.snapshot()
@@ -90,6 +92,14 @@ class Proxies:
 
         def read(snapshot: Snapshot) -> Found:
             table = self._table(snapshot)
+            if not node_roles.may_serve(snapshot, context.peer):
+                table = msgspec.structs.replace(
+                    table,
+                    mark=f"{table.mark}-excluded",
+                    routes=[],
+                    floating_peers=[],
+                    is_excluded=True,
+                )
             # Deleting a row does not raise the index of the remaining ones, so compare the contents.
             changed = table.mark != request.mark
             return Found(index=request.options.min_index + changed, value=table)
@@ -99,9 +109,10 @@ class Proxies:
         keys += self._middleware_inputs + expected_instances.watched(self._empty_ports)
         if current.routes or current.services:
             keys += node_roles.WATCHED
+        keys += node_roles.watched_for(context.peer)
         keys += [("by", "allocs", "node", node_id) for node_id in self._contested]
         if self._strict:
-            keys.append(ISOLATED_ENDPOINTS)
+            keys += watched_endpoints(snapshot) if current.services else []
         if self._uses_all_ports:
             keys += [("table", name) for name in ("allocs", "nodes")]
         if self._restricted:

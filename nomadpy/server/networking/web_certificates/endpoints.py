@@ -37,6 +37,7 @@ from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_to
+from nomadpy.server.networking.ingress import node_roles
 from nomadpy.server.networking.web_certificates.private_keys import PrivateKeys
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
@@ -48,6 +49,7 @@ log = logs.get(__name__)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,127}")
 _WATCH = ("table", WEB_CERTIFICATES.name)
 _SETTINGS = ("table", CLUSTER_SETTINGS.name)
+_NO_BUNDLES = Bundles(mark="excluded")
 
 
 class WebCertificates:
@@ -143,7 +145,7 @@ class WebCertificates:
             )
         return await commit(self._core, WebCertificatesWrite(rows=rows), request.options)
 
-    async def bundles(self, _: CallContext, request: BundlesRequest) -> Bundles:
+    async def bundles(self, context: CallContext, request: BundlesRequest) -> Bundles:
         """Respond when the certificates differ from the client's."""
         await self._queries.caught_up()
         known_node(self._core.snapshot(), request.node_id, request.secret_id)
@@ -153,14 +155,15 @@ class WebCertificates:
             directory = self._settings.acme_directory(snapshot)
             if self._bundles[0] is not table or self._bundles[2] != directory:
                 self._bundles = (table, self._build(snapshot), directory)
-            current = self._bundles[1]
+            current = (
+                self._bundles[1] if node_roles.may_serve(snapshot, context.peer) else _NO_BUNDLES
+            )
             if current.mark == request.mark:
                 return Found(index=request.options.min_index, value=Bundles(mark=current.mark))
             return Found(index=request.options.min_index + 1, value=current)
 
-        current: Bundles = (
-            await self._queries.find(request.options, [_WATCH, _SETTINGS], read)
-        ).value
+        keys = [_WATCH, _SETTINGS, *node_roles.watched_for(context.peer)]
+        current: Bundles = (await self._queries.find(request.options, keys, read)).value
         return current
 
     def _build(self, snapshot: Snapshot) -> Bundles:

@@ -294,16 +294,16 @@ async def test_claims_are_decided_only_once_a_route_comes_from_tags(monkeypatch)
         claims.assert_called()
 
 
-async def test_an_unverified_https_backend_gets_a_warning():
+async def test_an_unverified_https_backend_must_be_chosen_once():
     pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    block = {"HostNames": [HOST], "Protocol": "https"}
+    chosen = service_job("web", {"Ingress": block, "Tags": ["nomadpy.ingress.unverified-backend"]})
     async with running() as world:
-        for block, warns in (
-            ({"Protocol": "https"}, True),
-            ({"Protocol": "https", "BackendCA": pem}, False),
-            ({}, False),
-        ):
-            response = await world.register(routed_job(HostNames=[HOST], **block))
-            assert ("does not verify" in response["Warnings"]) == warns
+        response = await world.register(routed_job(**block, BackendCA=pem))
+        assert "does not verify" not in response["Warnings"]
+        await rejected(world, routed_job(**block), "set backend_ca")
+        for spec in (chosen, routed_job(**block), routed_job(**block)):
+            assert "does not verify" in (await world.register(spec))["Warnings"]
 
 
 async def test_a_route_to_host_mode_gets_a_warning_if_it_can_cross_nat():

@@ -22,11 +22,13 @@ from nomadpy.models.network.certificates import (
     StoredCertificate,
     WantedCertificate,
 )
-from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
+from nomadpy.models.network.ingress import EXCLUDED_ATTRIBUTE, HAPROXY_ATTRIBUTE
+from nomadpy.models.nodes.node import NodePool
 from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.roles import Identity
 from nomadpy.pki.web import issue_from_ca, key_pair
-from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.methods import jobs, keyring, namespaces, web_certificates
+from nomadpy.rpc.dispatch import CallContext, Dispatcher
+from nomadpy.rpc.methods import jobs, keyring, namespaces, node_pools, proxies, web_certificates
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.networking.web_certificates import orders, renewal_info
 from nomadpy.server.networking.web_certificates.order_error import ChallengeError, OrderError
@@ -102,6 +104,47 @@ async def upload(world, pair, name="shop", namespace="default"):
 
 def health(world):
     return assess(world.state, world.state.job("default", "web"), now_ns(world)).health
+
+
+async def test_a_host_from_a_pools_token_gets_no_route_or_key_unless_the_pool_allows_it(ca):
+    async with running(acme=ACME) as world:
+        ca.world = world
+
+        async def set_pool(**meta):
+            pool = NodePool(name="workers", meta=meta)
+            await world.call(node_pools.UPSERT, calls.NodePoolWrite(pool=pool))
+
+        await set_pool()
+        node = await world.node(node_pool="workers")
+        await world.register(site())
+        await world.until(lambda: row(world).chain_pem)
+        context = CallContext(peer=Identity(role="client", region="global", node_pool="workers"))
+        dispatch = world.leader.server.router._dispatcher.dispatch_local
+
+        async def fetch(table_mark="", keys_mark=""):
+            options = QueryOptions(min_index=int(bool(table_mark)), wait_ns=20 * SECOND)
+            proof = {"node_id": node.id, "secret_id": node.node.secret_id, "options": options}
+            return await asyncio.gather(
+                dispatch(proxies.TABLE, calls.ProxyTableRequest(mark=table_mark, **proof), context),
+                dispatch(
+                    web_certificates.BUNDLES, BundlesRequest(mark=keys_mark, **proof), context
+                ),
+            )
+
+        table, keys = await fetch()
+        assert (table.is_excluded, table.routes, keys.bundles) == (True, [], [])
+        for value, count in (("true", 1), ("false", 0)):
+            waiting = asyncio.create_task(fetch(table.mark, keys.mark))
+            await asyncio.sleep(1)
+            await set_pool(nomadpy_ingress=value)
+            table, keys = await asyncio.wait_for(waiting, 5)
+            assert (len(table.routes), len(keys.bundles)) == (count, count)
+
+        await node.register(attributes=node.node.attributes | {EXCLUDED_ATTRIBUTE: "true"})
+        assert 'nomadpy_ingress = "true"' in (await world.register(site()))["Warnings"]
+        other = await world.node("n1")
+        await other.register(attributes=other.node.attributes | {HAPROXY_ATTRIBUTE: "3.2"})
+        assert "ingress routes" not in (await world.register(site()))["Warnings"]
 
 
 async def test_a_rehearsal_serves_the_certificate_of_a_job_that_was_stopped(ca):
