@@ -121,7 +121,7 @@ DOCKER = [
     Confined({"seed_volumes": ["/x"]}),
     Confined({"volume_subpath": [{"target": "/x", "path": "y"}]}),
     # Only images of the task's namespace. test_image_mounts.py covers symlinks in them.
-    Confined({"image_mount": [{"image": f"nomadpy.internal/x@sha256:{0:064}", "target": "/x", "file": "f"}]}),
+    Confined({"image_mount": [{"image": f"nomadpy.internal/x@sha256:{0:064}", "target": "/x", "file": "f", "key": "0" * 64}]}),
     # The shared image cache. test_docker_images.py covers private_images against a registry.
     Denied({"load": "image.tar"}, "allow_image_load", by_default=False),
     Confined({"image": "other", "force_pull": True, "image_pull_timeout": "1s"}),

@@ -36,7 +36,6 @@ from nomadpy.cli.core.output import (
     warn,
 )
 from nomadpy.cli.progress.deployment_rows import deployed_table, waiting_lines
-from nomadpy.models.user_secrets import REDACTED
 from nomadpy.runtime.printable import one_line
 
 Row = dict[str, Any]
@@ -255,13 +254,14 @@ def _source(call: Call, stub: Row, version: str) -> str:
             "Source is stored only for jobs submitted with `nomadpy job run`."
         ) from error
     source = str(submission["Source"]).removesuffix("\n")
+    from nomadpy.local.hcl_job import run_with
+    from nomadpy.models.user_secrets import REDACTED
+
     if source == REDACTED:
         raise CliError(
             f'The source of job "{stub["ID"]}" may contain secrets, so reading it requires submit-job or '
             "read-job-secrets. Omit -hcl to see the job without them."
         )
-    from nomadpy.local.hcl_job import run_with
-
     arguments = run_with(submission)
     if arguments and not call.options.on("with-vars"):
         warn("This version was submitted with variables. Use -with-vars to show them.")
