@@ -115,6 +115,30 @@ def storage(s3, url):
     )
 
 
+def test_undelete_puts_back_what_one_node_removed_in_the_period(s3, tmp_path, capsys):
+    bucket, path = s3.new_bucket(), tmp_path / "recovery.json"
+    place = storage(s3, f"s3://{bucket}/prod")
+    keys = EncryptionKeys(state_key=generate_key(), password="example")
+    path.write_bytes(
+        msgspec.json.encode(RecoveryFile(cluster_id=CLUSTER_ID, storage=place, keys=keys))
+    )
+    for name, node_id, age_hours in (
+        ("a", "11111111-x", 1),
+        ("b", "11111111-x", 3),
+        ("c", "22222222-x", 1),
+    ):
+        s3.put(bucket, f"prod/trash/{now_ns() - age_hours * HOUR_NS}-{node_id}/volumes/{name}")
+    for node_id, since, status in (
+        ("1", "2h", 1),
+        ("11111111", "soon", 1),
+        ("33333333", "2h", 1),
+        ("11111111", "2h", 0),
+    ):
+        flags = (f"-node={node_id}", f"-since={since}")
+        assert run(capsys, "backup", "undelete", *flags, str(path))[0] == status
+    assert [key for key in s3.keys(bucket) if "/trash/" not in key] == ["prod/volumes/a"]
+
+
 @pytest.mark.parametrize(("age_hours", "is_reported"), [(2, False), (72, True)])
 def test_verify_notices_a_destination_that_gets_no_more_backups(
     s3, tmp_path, monkeypatch, capsys, age_hours, is_reported

@@ -55,6 +55,26 @@ def test_the_data_directory_loads_and_its_replica_is_recovered(recorded):
         assert read_service(host) == ["backed-up", "replicated", "second", "70:640", "recorded"]
 
 
+@pytest.mark.long
+def test_its_volume_backup_is_restored_after_clients_have_lost_the_storage_key(recorded):
+    with site(recorded) as (_, add_host):
+        host = start_survivor(recorded, add_host)
+        host.cli("cluster", "finalize")
+        wait(lambda: "no longer get the backup storage's key" in host.log(), "the switch")
+        host.cli("volume", "recover", "-all", "-force", "-yes")
+        assert "replicated" in read_service(host)
+        print(host.cli("backup", "run"))
+        print(listed := host.cli("volume", "backup", "list", "notes-data"))
+        oldest, *later = [line.split()[0] for line in listed.splitlines()[1:]]
+        assert later
+        host.cli("job", "stop", "notes-web")
+        restore = ("volume", "backup", "restore", "notes-data", oldest)
+        wait(lambda: host.cli(*restore), "the restore", ignoring=AssertionError)
+        host.cli("job", "start", "notes-web")
+        restored = wait(lambda: read_service(host), "the service", ignoring=AssertionError)
+        assert ("backed-up" in restored, "replicated" in restored) == (True, False)
+
+
 def test_the_recovery_file_leads_to_everything_that_a_restore_needs(recorded):
     with site(recorded):
         recovery = recovery_file.read(recorded / "recovery.json")

@@ -6,30 +6,24 @@ A node never gets the storage key, or a signature that could destroy a backup. S
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import importlib
 import re
-from collections.abc import AsyncIterator, Sequence
-from urllib.parse import quote
+from contextlib import AbstractAsyncContextManager
 
-import aiohttp
-
-from nomadpy.backups import layout, signed_requests, trash
 from nomadpy.backups.database_scope import DatabaseScope, replaces_object
-from nomadpy.backups.signed_requests import DIGEST, NO_SUCH_KEY, only, sign
+from nomadpy.backups.node_bucket import NodeBucket, node_bucket
+from nomadpy.backups.signed_requests import DIGEST, only, sign
 from nomadpy.models.cluster.backup_calls import (
     Authorization,
     DatabaseRequest,
     RepositoryLocation,
     RepositoryLocations,
     RepositoryRequest,
-    SignedRequest,
 )
 from nomadpy.models.cluster.backups import Storage
 from nomadpy.models.jobs.job import DATABASE_META
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, PermissionDeniedError
-from nomadpy.runtime.network.http_proxy import route
+from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.applications.backups import node_rights
 from nomadpy.server.applications.backups.fence import BackupFence
@@ -44,7 +38,6 @@ from nomadpy.state.tables.restore_mode import are_backups_read_only
 
 MAX_DELETED = 1000
 """S3's limit for a bulk deletion."""
-_CONCURRENCY = 16
 _HEADERS = ("content-length", "content-md5", "range", DIGEST)
 
 
@@ -165,17 +158,8 @@ class NodeAccess:
         known_node(state, request.node_id, request.secret_id)
         return state, load_secrets(self._store, state)
 
-    @contextlib.asynccontextmanager
-    async def _bucket(self, storage: Storage, node_id: str) -> AsyncIterator[_Bucket]:
-        await asyncio.to_thread(signed_requests.client_context, storage.ca_pem)
-        try:
-            async with signed_requests.new_session() as session:
-                yield _Bucket(session, storage, node_id, self._core.clock.now_ns())
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            endpoint = layout.endpoint(storage)
-            raise DeadlineError(
-                f"server {self._core.settings.name} cannot reach {endpoint}{route(endpoint)}: {type(error).__name__}"
-            ) from None
+    def _bucket(self, storage: Storage, node_id: str) -> AbstractAsyncContextManager[NodeBucket]:
+        return node_bucket(storage, node_id, self._core.clock.now_ns())
 
 
 def _headers(request: RepositoryRequest | DatabaseRequest) -> dict[str, str]:
@@ -187,52 +171,3 @@ def _headers(request: RepositoryRequest | DatabaseRequest) -> dict[str, str]:
     ):
         raise PermissionDeniedError("the request has an invalid header")
     return headers
-
-
-class _Bucket:
-    """The server's own requests for one call. Methods raise InvalidRequestError if the storage rejects them."""
-
-    def __init__(
-        self, session: aiohttp.ClientSession, storage: Storage, node_id: str, now_ns: int
-    ) -> None:
-        self._session = session
-        self._storage = storage
-        self._node_id = node_id
-        self._now_ns = now_ns
-
-    async def has(self, key: str) -> bool:
-        """Unlike HEAD, a GET of this small file distinguishes a missing bucket."""
-        return await self._request(sign(self._storage, "GET", key), key) is not None
-
-    async def keep_copy(self, key: str) -> bool:
-        """Copy an object to the trash, and return whether it exists."""
-        storage = self._storage
-        target = trash.key_for(storage, key, self._node_id, self._now_ns)
-        source = {"x-amz-copy-source": quote(f"/{layout.bucket_name(storage)}/{key}")}
-        body = await self._request(sign(storage, "PUT", target, {}, source), key)
-        # A copy can fail after S3 has sent the status 200.
-        if body is not None and b"CopyObjectResult" not in body:
-            raise DeadlineError(f"the storage failed to copy {key} to the trash")
-        return body is not None
-
-    async def discard(self, keys: Sequence[str]) -> None:
-        """Move objects to the trash."""
-        for start in range(0, len(keys), _CONCURRENCY):
-            moves = map(self._move, keys[start : start + _CONCURRENCY])
-            for result in await asyncio.gather(*moves, return_exceptions=True):
-                if result is not None:
-                    raise result
-
-    async def _move(self, key: str) -> None:
-        if await self.keep_copy(key):
-            await self._request(sign(self._storage, "DELETE", key), key)
-
-    async def _request(self, signed: SignedRequest, key: str) -> bytes | None:
-        """Return the body, or None if the object does not exist."""
-        async with signed_requests.send(self._session, signed, self._storage.ca_pem) as response:
-            if response.status < 300:
-                return await response.read()
-            if (code := await signed_requests.error_code(response)) == NO_SUCH_KEY:
-                return None
-        error = DeadlineError if response.status >= 500 else InvalidRequestError
-        raise error(f"the storage rejected a request for {key}: {code} (HTTP {response.status})")
