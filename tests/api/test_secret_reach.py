@@ -22,8 +22,9 @@ MAY_READ = {
     # The values in a job, whether from a job file, a Compose file, a flag or a dispatch.
     "job": SUBMITTERS | {"server disk"},
     "local job": SUBMITTERS | {"server disk", "client certificate", "client disk"},
-    # The ingress adds these to requests, on any node that serves it.
+    # The ingress needs these, on any node that serves it.
     "route": SUBMITTERS | {"server disk", "client certificate", "client disk"},
+    "site key": {"client certificate", "client disk"},
     "variable": {"admin", "deployer"},
     "task's variable": {"admin", "deployer", "task"},
     "key": {"admin", "task"},

@@ -91,7 +91,8 @@ job "far" {
         header { Authorization = ["<job: a check's header>"] }
       }
       ingress {
-        host_names = ["far.example.test"]
+        host_names  = ["far.example.test"]
+        certificate = "far"
         middleware {
           request_headers = { Authorization = "<route: a middleware's header>" }
         }
@@ -312,12 +313,17 @@ async def _plant_elsewhere(site: Site) -> None:
     }
     method = {"Name": "sso", "Type": "OIDC", "TokenLocality": "local", "MaxTokenTTL": "1h"}
     await site.put("/v1/acl/auth-method", method | {"Config": oidc})
+
+
+async def _plant_certificates(site: Site) -> None:
     now_ns = time.time_ns()
-    pair = issue_from_ca(*create_ca(now_ns=now_ns), "unused.example.test", now_ns=now_ns)
-    key = pair.key_pem.decode()
-    site.marks[key.splitlines()[2]] = "write-only", "the key of a certificate that no route uses"
-    upload = {"Name": "site", "Certificate": pair.chain_pem, "PrivateKey": key}
-    await site.put("/v1/ingress/certificate/site", upload)
+    ca = create_ca(now_ns=now_ns)
+    for name, kind in (("far", "site key"), ("unused", "write-only")):
+        pair = issue_from_ca(*ca, f"{name}.example.test", now_ns=now_ns)
+        key = pair.key_pem.decode()
+        site.marks[key.splitlines()[2]] = kind, f"the key of the certificate {name}"
+        upload = {"Name": name, "Certificate": pair.chain_pem, "PrivateKey": key}
+        await site.put(f"/v1/ingress/certificate/{name}", upload)
 
 
 async def _plant_in_backups(site: Site, s3: S3Server) -> None:
@@ -362,6 +368,7 @@ async def planted_cluster(directory: Path, s3: S3Server) -> AsyncIterator[Site]:
         )
         await client.agent._caller.call(nodes.REGISTER, calls.NodeRegister(node=other))
         try:
+            await _plant_certificates(site)
             await _plant_in_jobs(site)
             await site.alloc_of("far", "pending")
             await _plant_in_stacks(site)
