@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from aiohttp import web
 
 from nomadpy.api import ui
-from nomadpy.api.context import AnyRoute, Api, ApiConfig, Around
+from nomadpy.api.audit import AuditLog
+from nomadpy.api.context import AnyRoute, Api, ApiConfig
 from nomadpy.api.cross_site import (
     CORS_HEADERS,
     allowed_origin_headers,
@@ -129,7 +130,7 @@ def create_app(
     config: ApiConfig,
     *,
     more_routes: Iterable[AnyRoute] | None = None,
-    audit: Around | None = None,
+    audit: AuditLog | None = None,
     guard: Guard | None = None,
     admit: Callable[[Api, Request], Awaitable[None]] | None = None,
 ) -> web.Application:

@@ -6,6 +6,8 @@ string, the body and the token.
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any, Literal, Protocol
 
@@ -15,7 +17,7 @@ from aiohttp import web
 from nomadpy.acl.compiled import glob_matches
 from nomadpy.acl.principal import Principal
 from nomadpy.api.errors import text_response
-from nomadpy.api.messages import to_aiohttp
+from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import token_of
 from nomadpy.models.gotime import from_ns
 from nomadpy.runtime import logs
@@ -26,7 +28,13 @@ from nomadpy.runtime.errors import NomadError
 log = logs.get(__name__)
 
 Stage = Literal["OperationReceived", "OperationComplete"]
-Answer = web.StreamResponse
+Answer = web.StreamResponse | Reply
+
+IDENTIFY_S = 1.0
+"""Without servers, a token cannot be looked up, and the agent's own routes must still respond."""
+_SECRET_READS = re.compile(
+    r"/v1/(var/|acl/token/(?!self)|client/fs/(cat|readat|stream)/|operator/(snapshot|keyring))|.*/(exec|action|recovery[^/]*)$"
+)
 
 AUDITED_CALLER: web.RequestKey[tuple[str, str]] = web.RequestKey("audited_caller")
 """The token and namespace of a request that does not carry them in Nomad's way."""
@@ -69,10 +77,12 @@ class AuditLog:
         enforced: bool,
         clock: Clock,
         entropy: Entropy,
+        all_reads: bool = True,
     ) -> None:
         """who: identifies a token's owner, or raises NomadError. address: this agent's API address.
 
         enforced: fail a request whose events cannot be written. Otherwise, the loss is only logged.
+        all_reads: also record the GET requests that return no secret.
         """
         self._sink = sink
         self._filters = filters
@@ -81,30 +91,46 @@ class AuditLog:
         self._enforced = enforced
         self._clock = clock
         self._entropy = entropy
+        self._all_reads = all_reads
+        self._is_failing = False
 
-    async def around(self, request: web.Request, serve: Callable[[], Awaitable[Answer]]) -> Answer:
-        """Serve a request between its two events."""
+    def covers(self, request: Request) -> bool:
+        """Whether a request may need events."""
+        return (
+            self._all_reads
+            or request.method not in ("GET", "HEAD")
+            or _SECRET_READS.match(request.path) is not None
+            or (isinstance(request, web.Request) and AUDITED_CALLER in request)
+        )
+
+    async def around(
+        self, request: Request, peer: object, serve: Callable[[], Awaitable[Answer]]
+    ) -> Answer:
+        """Serve a request between its two events. peer: the socket's peer name."""
         endpoint, operation = request.rel_url.raw_path, request.method
         stages: tuple[Stage, ...] = ("OperationReceived", "OperationComplete")
         selected = [stage for stage in stages if not self._is_excluded(endpoint, stage, operation)]
         if not selected:
             return await serve()
-        event = await self._event(request, endpoint, operation)
+        event = await self._event(request, peer)
         if stages[0] in selected and not self._write(event, stages[0]):
             return _failed("the request was not processed")
         reply = await serve()
         response = {"status_code": reply.status}
         if stages[1] in selected and not self._write({**event, "response": response}, stages[1]):
-            return reply if reply.prepared else _failed("the request was processed")
+            is_sent = isinstance(reply, web.StreamResponse) and reply.prepared
+            return reply if is_sent else _failed("the request was processed")
         return reply
 
     def _is_excluded(self, endpoint: str, stage: Stage, operation: str) -> bool:
         return any(rule.matches(endpoint, stage, operation) for rule in self._filters)
 
-    async def _event(self, request: web.Request, endpoint: str, operation: str) -> dict[str, Any]:
+    async def _event(self, request: Request, peer: object) -> dict[str, Any]:
         identity = self._entropy.uuid()
-        sent = token_of(request), request.query.get("namespace") or "default"
-        token, namespace = request.get(AUDITED_CALLER, sent)
+        caller = token_of(request), request.query.get("namespace") or "default"
+        if isinstance(request, web.Request):
+            caller = request.get(AUDITED_CALLER, caller)
+        token, namespace = caller
         return {
             "id": identity,
             "type": "audit",
@@ -112,11 +138,11 @@ class AuditLog:
             "auth": await self._auth(token),
             "request": {
                 "id": identity,
-                "operation": operation,
-                "endpoint": endpoint,
+                "operation": request.method,
+                "endpoint": request.rel_url.raw_path,
                 "namespace": {"id": namespace},
                 "request_meta": {
-                    "remote_address": _remote(request),
+                    "remote_address": f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "unix",
                     "user_agent": request.headers.get("User-Agent", ""),
                 },
                 "node_meta": {"ip": self._address},
@@ -125,8 +151,9 @@ class AuditLog:
 
     async def _auth(self, token: str) -> dict[str, Any] | None:
         try:
-            principal = await self._identify(token)
-        except NomadError:
+            async with asyncio.timeout(IDENTIFY_S):
+                principal = await self._identify(token)
+        except (NomadError, TimeoutError):
             return None
         if principal is None or principal.kind == "open":
             return None
@@ -145,19 +172,17 @@ class AuditLog:
         try:
             self._sink.write(msgspec.json.encode(record) + b"\n")
         except OSError as error:
-            log.error("failed to write audit event", error=str(error), enforced=self._enforced)
+            if self._enforced or not self._is_failing:
+                log.error("failed to write audit event", error=str(error), enforced=self._enforced)
+            self._is_failing = True
             return not self._enforced
+        self._is_failing = False
         return True
 
 
-def _failed(detail: str) -> Answer:
+def _failed(detail: str) -> Reply:
     text = f"this agent cannot write its audit log, which its configuration requires; {detail}"
-    return to_aiohttp(text_response(500, text))
-
-
-def _remote(request: web.Request) -> str:
-    peer = request.transport.get_extra_info("peername") if request.transport is not None else None
-    return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "unix"
+    return text_response(500, text)
 
 
 def _matches_name(names: tuple[str, ...], name: str) -> bool:

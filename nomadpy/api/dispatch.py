@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -63,8 +64,7 @@ class Entry:
 
     def plain_read(self, data: bytes) -> tuple[HeadRequest, Handler] | None:
         """Return the request and its handler if `data` is exactly one simple, non-streaming GET."""
-        # Only the aiohttp path writes the audit log.
-        parts = split(data) if self.api.audit is None else None
+        parts = split(data)
         if parts is None:
             return None
         target = self._target(parts[0])
@@ -76,7 +76,7 @@ class Entry:
 
     def plain_write(self, data: bytes, remote: str) -> tuple[WholeRequest, Handler] | None:
         """Like `plain_read`, for one small PUT or POST from the IP address `remote`."""
-        parts = split_write(data) if self.api.audit is None else None
+        parts = split_write(data)
         if parts is None:
             return None
         line, fields, body = parts
@@ -146,9 +146,22 @@ class Entry:
 
     async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
         """Serve a request that aiohttp has read."""
-        if self.api.audit is None:
+        audit = self.api.audit
+        if audit is None or not audit.covers(request):
             return await self._serve(request)
-        return await self.api.audit(request, lambda: self._serve(request))
+        peer = request.transport.get_extra_info("peername") if request.transport else None
+        answer = await audit.around(request, peer, lambda: self._serve(request))
+        return to_aiohttp(answer) if isinstance(answer, Reply) else answer
+
+    def from_connection(
+        self, request: HeadRequest, handler: Handler, transport: asyncio.BaseTransport
+    ) -> Awaitable[Any]:
+        """Return the reply to a request from the fast path."""
+        audit = self.api.audit
+        if audit is None or not audit.covers(request):
+            return self.answer(request, handler)
+        peer = transport.get_extra_info("peername")
+        return audit.around(request, peer, lambda: self.answer(request, handler))
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
         if request.method == "OPTIONS" and (

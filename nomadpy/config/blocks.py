@@ -223,7 +223,7 @@ class Server(ServerOptions, ConfigBlock, frozen=True, kw_only=True):
     job_max_source_size: str = "1M"
     job_tracked_versions: Annotated[int, Rule(POSITIVE.allows, "must be at least 1")] = 6
     ingress_tags: list[str] = []
-    raft_reserve_mb: Annotated[int, between(0, 16384, "; 0 reserves no disk space")] = 2
+    raft_reserve_mb: Annotated[int, between(0, 16384, "; 0 reserves no disk space")] = 64
     oidc_issuer: str = ""
     start_timeout: Duration = 30 * SECOND
     log_file: str = ""
@@ -302,7 +302,7 @@ class ClientTemplate(ConfigBlock, frozen=True, kw_only=True):
     )
     function_blacklist: list[str] = []
     disable_file_sandbox: bool = False
-    use_client_consul_token: bool = True
+    use_client_consul_token: bool = False
     max_stale: Duration = 87_600 * _H
     block_query_wait: Duration = 5 * _M
     wait: Wait = Wait()
@@ -399,7 +399,7 @@ class Acl(ConfigBlock, frozen=True, kw_only=True):
     """
 
     enabled: bool = False
-    restrict_service_lookups: bool = False
+    restrict_service_lookups: bool = True
     allow_unauthenticated: bool = False
     """An extension: serve the API to other machines with neither ACLs nor client certificates."""
     token_ttl: Duration = 30 * SECOND
@@ -434,7 +434,7 @@ class Telemetry(ConfigBlock, frozen=True, kw_only=True):
     agent:read.
     """
 
-    require_token: bool = False
+    require_token: bool = True
     in_memory_collection_interval: Duration = 10 * SECOND
     in_memory_retention_period: Duration = _M
     statsite_address: str = ""
@@ -619,8 +619,11 @@ class AuditFilter(ConfigBlock, frozen=True, kw_only=True):
 
 
 class Audit(ConfigBlock, frozen=True, kw_only=True):
-    """The audit log for this agent's HTTP API. A default sink is used if none is configured."""
+    """The audit log for this agent's HTTP API. A default sink is used if none is configured.
 
-    enabled: bool = False
+    While `enabled` is unset, an agent other than a dev agent records changes and reads of secrets.
+    """
+
+    enabled: bool | None = None
     sink: dict[str, AuditSink] = {}
     filter: dict[str, AuditFilter] = {}

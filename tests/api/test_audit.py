@@ -13,8 +13,8 @@ import pytest
 from nomadpy.acl.permissions import EVERYTHING
 from nomadpy.acl.principal import NOBODY, Principal
 from nomadpy.api.audit import AuditLog, Filter
-from nomadpy.config.load import load
-from nomadpy.daemon.setup.audit import audit_log
+from nomadpy.config.load import load, load_text
+from nomadpy.daemon.setup.audit import audit_log, audit_sink
 from nomadpy.models.access.acl import Token
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
@@ -75,7 +75,7 @@ def jobs() -> FakeCaller:
 
 async def test_a_request_has_an_event_before_and_after_it_and_no_secret_is_in_them() -> None:
     sink = Lines()
-    async with serving(jobs(), audit=log_to(sink).around) as api:
+    async with serving(jobs(), audit=log_to(sink)) as api:
         headers = {"X-Nomad-Token": "very-secret", "User-Agent": 'me "'}
         status, _, _ = await api.get("/v1/jobs?namespace=shop&prefix=hidden", headers=headers)
         assert status == 200
@@ -103,7 +103,7 @@ async def test_filters_drop_events_that_match_all_three_fields() -> None:
         Filter(("/v1/jobs", "/v1/node/*/allocations"), ("*",), ("GET",)),
         Filter(("/v1/job/*",), ("OperationReceived",), ("*",)),
     )
-    async with serving(jobs(), audit=log_to(sink, *filters).around) as api:
+    async with serving(jobs(), audit=log_to(sink, *filters)) as api:
         await api.get("/v1/jobs")
         await api.get("/v1/node/x/allocations")
         await api.request("DELETE", "/v1/job/web")
@@ -116,7 +116,7 @@ async def test_a_request_that_cannot_be_logged_fails_only_where_the_log_is_enfor
 ) -> None:
     sink, caller = Lines(), jobs()
     sink.full = True
-    async with serving(caller, audit=log_to(sink, enforced=enforced).around) as api:
+    async with serving(caller, audit=log_to(sink, enforced=enforced)) as api:
         status, _, body = await api.request("DELETE", "/v1/job/web")
     assert (status == 500) is enforced
     assert (b"was not processed" in body) is enforced
@@ -213,3 +213,18 @@ def test_invalid_settings_are_reported(tmp_path: pathlib.Path, text: str, messag
     with pytest.raises(ConfigError) as caught:
         load([str(file)], {})
     assert message in caught.value.message
+
+
+@pytest.mark.real_time
+async def test_by_default_changes_and_secret_reads_are_recorded(tmp_path: pathlib.Path) -> None:
+    config = load_text(SERVER % tmp_path)
+    log = audit_log(config, authenticate, address="a", clock=SystemClock(), entropy=SystemEntropy())
+    recorded = [("GET", "/v1/var/db"), ("PUT", "/v1/var/db"), ("DELETE", "/v1/job/web")]
+    async with serving(jobs(), audit=log) as api:
+        for method, path in (("GET", "/v1/jobs"), *recorded):
+            await api.request(method, path)
+    lines = (tmp_path / "audit" / "audit.log").read_text().splitlines()
+    requests = [json.loads(line)["payload"]["request"] for line in lines[1::2]]
+    assert [(request["operation"], request["endpoint"]) for request in requests] == recorded
+    sink = audit_sink(config)
+    assert sink.rotate_bytes * (sink.rotate_max_files + 1) == 100 << 20

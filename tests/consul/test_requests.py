@@ -294,7 +294,7 @@ async def test_the_audit_log_names_the_caller_but_not_the_token():
         clock=SystemClock(),
         entropy=SystemEntropy(),
     )
-    async with serving(guard=guard, audit=log.around) as api:
+    async with serving(guard=guard, audit=log) as api:
         await api.get(f"{NODES}?token=secret&ns=shop")
     event = json.loads(lines[-1])["payload"]
     assert (event["auth"]["accessor_id"], event["request"]["namespace"]["id"]) == ("alice", "shop")

@@ -62,7 +62,8 @@ class _ConsulEntry(Entry):
         self._consul = api
 
     async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
-        if self.api.audit is not None:
+        audit = self.api.audit
+        if audit is not None and (audit.covers(request) or request.path.startswith("/v1/kv/")):
             # The route identifies the caller again, and reports the error.
             with contextlib.suppress(NomadError):
                 identity = await identify(self._consul, request)

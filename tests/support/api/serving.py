@@ -13,7 +13,7 @@ import aiohttp
 import msgspec
 
 from nomadpy.api import ApiConfig, ApiServer, create_app
-from nomadpy.api.context import Around
+from nomadpy.api.audit import AuditLog
 from nomadpy.models.cluster.operator import AgentHealth, AgentHealthResponse, AgentMember
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method, StreamMethod
@@ -192,7 +192,7 @@ async def serving(
     caller: FakeCaller | None = None,
     local: FakeLocal | None = None,
     *,
-    audit: Around | None = None,
+    audit: AuditLog | None = None,
     guard: Any = None,
     **config: Any,
 ) -> AsyncIterator[ServedApi]:
