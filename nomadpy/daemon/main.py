@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy import __version__
-from nomadpy.config.cluster_defaults import unsafe_settings
 from nomadpy.config.interfaces import host_network
 from nomadpy.config.load import load, unused_settings
 from nomadpy.config.model import Config
@@ -58,7 +57,6 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
         open_log_file(config, SystemClock())
         for setting in unused_settings(config):
             log.warning("this setting has no effect", setting=setting)
-        _warn_of_missing_safeguards(config)
         if config.client.enabled:
             with without_collections():
                 from nomadpy.daemon.setup.network_probe import start_probe
@@ -74,20 +72,6 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
                     return status
     finally:
         discard_temporary(config)
-
-
-def _warn_of_missing_safeguards(config: Config) -> None:
-    """Without ACLs there are no tenants to separate, and a setting that is spelled out is the operator's decision."""
-    if config.dev_mode and not config.acl.enabled and os.geteuid() == 0:
-        log.warning("any local user can run commands as root through this dev agent")
-    for unsafe in unsafe_settings(config) if config.acl.enabled else ():
-        if unsafe.configured(config) is None:
-            log.warning(
-                "a recommended security setting is missing",
-                setting=unsafe.name,
-                risk=unsafe.risk,
-                recommended=unsafe.snippet,
-            )
 
 
 async def _run(

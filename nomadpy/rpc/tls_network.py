@@ -42,6 +42,7 @@ from nomadpy.runtime.event_loop.first_success import first_success
 from nomadpy.runtime.event_loop.paced_socket import paced
 from nomadpy.runtime.event_loop.resolver import Addresses, Lookups
 from nomadpy.runtime.event_loop.task_owner import Tasks
+from nomadpy.runtime.network.peer_user import is_peer_among
 
 log = logs.get(__name__)
 
@@ -75,14 +76,16 @@ class TLSNetwork:
         minimum: str = RPC_MINIMUM,
         handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S,
         prepare: Callable[[socket.socket, str], None] | None = None,
+        local_users: Collection[int] = (),
     ) -> None:
         """If `tls` is None, use plain TCP on loopback and claim `role` and `region`. Otherwise, they come from the
         certificate.
 
         minimum: tls12 | tls13. prepare: called with each outgoing socket and the peer's host before connecting.
         federated: the other regions whose servers may connect and be dialed. Raises ConfigError if the TLS files are
-        unusable.
+        unusable. local_users: if there are any, plain connections must come from these UIDs.
         """
+        self._local_users = local_users
         self._minimum = minimum
         self._federated = federated
         self._prepare = prepare
@@ -166,7 +169,14 @@ class TLSNetwork:
                 f"cannot listen on {address}: {_reason(cause)}; "
                 "choose another address or port (ports.rpc, addresses.rpc)"
             ) from cause
-        return ListeningSocket(sock, self._authenticate, accept)
+        return ListeningSocket(sock, self._admit, accept)
+
+    async def _admit(self, connection: socket.socket, address: str) -> TransportStream | None:
+        users = self._local_users
+        if self._tls is None and users and not is_peer_among(connection, users):
+            connection.close()
+            return None
+        return await self._authenticate(connection, address)
 
     # -- outgoing ------------------------------------------------------------------------------------------
 

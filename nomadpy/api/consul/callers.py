@@ -20,6 +20,7 @@ from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.messages import Request
 from nomadpy.models.calls import AccessRequest
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
+from nomadpy.models.network.addresses import is_host_local
 from nomadpy.rpc.methods.access import IDENTIFY
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 
@@ -33,13 +34,14 @@ _ANONYMOUS_TOKEN = "anonymous"  # noqa: S105 - Consul's name for no token
 class Identity(NamedTuple):
     """A request's caller. `token` is what the servers receive, and `namespace` is where names and keys resolve.
 
-    `has_acls` means that the servers enforce the token's permissions.
+    `has_acls` means that the servers enforce the token's permissions. `remote` is the IP address of an anonymous writer.
     """
 
     token: str
     namespace: str
     is_anonymous: bool = False
     has_acls: bool = False
+    remote: str = ""
 
 
 def token_of(request: Request) -> str:
@@ -66,7 +68,8 @@ async def identify(api: ConsulApi, request: Request) -> Identity:
     elif token and await _is_workload_identity(api, token):
         caller_namespace = _namespace_claim(token)
     else:
-        return Identity("", requested or DEFAULT_NAMESPACE, is_anonymous=True)
+        remote = getattr(request, "remote", None) or ""
+        return Identity("", requested or DEFAULT_NAMESPACE, is_anonymous=True, remote=remote)
     has_acls = await _is_acl_token(api, token)
     if requested not in ("", caller_namespace) and not has_acls:
         raise PermissionDeniedError(
@@ -77,7 +80,15 @@ async def identify(api: ConsulApi, request: Request) -> Identity:
 
 def require_access(api: ConsulApi, identity: Identity, access: str) -> None:
     """Raise PermissionDeniedError if the caller is anonymous and `consul.anonymous_access` does not include `access`."""
-    if identity.is_anonymous and access and access not in api.settings.anonymous:
+    if not (identity.is_anonymous and access):
+        return
+    is_foreign_write = (
+        api.settings.writes_only_locally
+        and access.endswith(":write")
+        and bool(identity.remote)
+        and not is_host_local(identity.remote)
+    )
+    if is_foreign_write or access not in api.settings.anonymous:
         raise PermissionDeniedError(
             f'Permission denied: anonymous callers lack "{access}"; send an ACL token or a workload identity, '
             "run the task in bridge mode, or add it to consul.anonymous_access in the agent's configuration"

@@ -15,6 +15,7 @@ class ConsulSettings:
 
     - address: the IP address that this agent advertises.
     - anonymous: what callers without a token may do, such as `kv:read`. With ACLs, the `anonymous` policy must allow it too.
+    - writes_only_locally: whether anonymous writes must come from the host's loopback, and not from any container.
     - writes_per_s: the sustained write rate of one allocation, token or anonymous address; 0 is unlimited.
     """
 
@@ -22,6 +23,7 @@ class ConsulSettings:
     datacenter: str
     address: str
     anonymous: frozenset[str]
+    writes_only_locally: bool = False
     http_port: int = 8500
     dns_port: int = 8600
     writes_per_s: int = 0

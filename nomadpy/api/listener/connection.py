@@ -27,6 +27,7 @@ from nomadpy.api.listener.slow_clients import SlowClient
 from nomadpy.api.messages import Reply
 from nomadpy.runtime import logs
 from nomadpy.runtime.event_loop import fair_selector
+from nomadpy.runtime.network.peer_user import is_peer_among
 
 log = logs.get(__name__)
 
@@ -36,6 +37,11 @@ MAX_WAITING_BYTES = 64 * 1024
 _TOO_MANY = (
     b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\n"
     b"Content-Length: 44\r\nConnection: close\r\n\r\nYour IP is issuing too many concurrent conns"
+)
+_STRANGER = (
+    b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
+    b"This dev agent runs as root, so it serves only root and the user who started it with sudo. "
+    b"To serve every user, set acl { allow_unauthenticated = true }."
 )
 _REVOKED = (
     b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain; charset=utf-8\r\n"
@@ -123,9 +129,10 @@ class Connection(asyncio.Protocol):
             is_over_limit = 0 < limit < ordinary
             self._is_extra = is_over_limit and owner.extra.add(self._client)
             too_many = is_over_limit and not self._is_extra
-            if too_many or self.is_revoked():
+            is_stranger = config.local_users and not is_peer_among(sock, config.local_users)
+            if too_many or is_stranger or self.is_revoked():
                 self._refused = True
-                transport.write(_TOO_MANY if too_many else _REVOKED)
+                transport.write(_TOO_MANY if too_many else _STRANGER if is_stranger else _REVOKED)
                 transport.close()
                 return
             # A blocking query can wait for minutes, so let the kernel detect dead peers.
@@ -204,7 +211,7 @@ class Connection(asyncio.Protocol):
     async def _respond(self, request: HeadRequest, handler: Handler) -> None:
         transport = self._transport
         try:
-            reply = await self._owner.entry.answer(request, handler)
+            reply = await self._owner.entry.from_connection(request, handler, transport)
             if len(reply.body) <= PIECE_BYTES:
                 transport.write(head_of(reply, self._owner.more_headers) + reply.body)
             else:

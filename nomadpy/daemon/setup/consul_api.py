@@ -52,6 +52,7 @@ class BuiltinConsul:
             datacenter=config.datacenter,
             address=split_host_port(advertised)[0],
             anonymous=anonymous_access(config),
+            writes_only_locally=block.anonymous_access is None,
             http_port=block.http_port,
             dns_port=block.dns_port,
             writes_per_s=block.writes_per_second,

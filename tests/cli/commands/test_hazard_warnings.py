@@ -1,6 +1,5 @@
 """A command that risks data, access or uptime says so when it runs, and is quiet otherwise."""
 
-import importlib
 import json
 import sys
 from types import SimpleNamespace
@@ -146,17 +145,6 @@ def test_a_deletion_names_what_it_leaves_in_effect(line, route, expected, stderr
 def test_disabling_the_cluster_network_ends_isolation(stderr_of):
     routes = {f"{verb} /v1/network/configuration": {} for verb in ("GET", "PUT")}
     assert "not isolated" in stderr_of(routes, "network", "disable")
-
-
-@pytest.mark.parametrize("uid", [0, 1000])
-def test_a_dev_agent_that_runs_as_root_says_who_can_use_it(uid, monkeypatch):
-    daemon = importlib.import_module("nomadpy.daemon.main")
-    config, messages = load([], {"dev": True}, True), []
-    monkeypatch.setattr(daemon.os, "geteuid", lambda: uid)
-    monkeypatch.setattr(daemon, "log", SimpleNamespace(warning=messages.append))
-    daemon._warn_of_missing_safeguards(config)
-    daemon.discard_temporary(config)
-    assert len(messages) == (uid == 0)
 
 
 @pytest.mark.parametrize("limit", [0, -1, 5])
