@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
-from nomadpy.agent.perimeter.rules import rules_for
+from nomadpy.agent.perimeter.rules import METADATA_SERVICES, Metadata, rules_for
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls.network_policy import PerimeterRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
@@ -42,15 +42,23 @@ _CALL_TIMEOUT_S = 15.0
 
 
 class _State(msgspec.Struct, frozen=True, kw_only=True):
-    """networks: the closed CIDR blocks, by allocation."""
+    """networks: the closed CIDR blocks, by allocation. metadata: the allocations that need the metadata services closed,
+    each with those of its addresses that may reach them.
+    """
 
     perimeter: Perimeter = Perimeter()
     networks: dict[str, tuple[str, ...]] = {}
     cluster_cidr: str = ""
+    metadata: dict[str, tuple[str, ...]] = {}
+
+    @property
+    def closes_ports(self) -> bool:
+        """Whether its rules depend on the host's interfaces."""
+        return any(self.networks.values()) or any(self.perimeter.ports.values())
 
 
 class PerimeterGuard:
-    """Does nothing until the node has an allocation with a host port or a bridge network.
+    """Does nothing until the node has an allocation with a host port, a bridge network or a container.
 
     enforced: the perimeter that the kernel has. problem: why that is incomplete or weakened, or "".
     """
@@ -94,14 +102,15 @@ class PerimeterGuard:
         self._wake.set()
 
     async def closed_ports(
-        self, alloc_id: str, *, may_be_private: bool, resumed: bool
+        self, alloc_id: str, *, may_be_private: bool, has_dynamic: bool, resumed: bool
     ) -> tuple[ClosedPort, ...] | None:
         """Return an allocation's closed ports, or None if it has ended. Raises NomadError if a server is needed but absent."""
         self._needed.set()
         perimeter = self._state.perimeter
         if alloc_id not in perimeter.ports:
             knows_setting = bool(self._mark) or (resumed and self._saved is not None)
-            if knows_setting and perimeter.allowed is None and not may_be_private:
+            is_open = not has_dynamic or (knows_setting and perimeter.allowed is None)
+            if is_open and not may_be_private:
                 return ()
             await self._fetch(blocking=False)
         return self._state.perimeter.ports.get(alloc_id)
@@ -115,11 +124,18 @@ class PerimeterGuard:
             cluster_cidr=cluster_cidr or self._state.cluster_cidr,
         )
 
+    def close_metadata(self, alloc_id: str, granted: Collection[str]) -> None:
+        """Have `apply` close the clouds' metadata services to all tasks, except to these CIDR blocks of an allocation."""
+        self._needed.set()
+        metadata = {**self._state.metadata, alloc_id: tuple(granted)}
+        self._state = replace(self._state, metadata=metadata)
+
     async def open_networks(self, alloc_id: str) -> None:
-        """Undo `close_networks`."""
-        networks = dict(self._state.networks)
-        if networks.pop(alloc_id, None):
-            self._state = replace(self._state, networks=networks)
+        """Undo `close_networks`, and end the allocation's grant before its address is reused."""
+        networks, metadata = dict(self._state.networks), dict(self._state.metadata)
+        had_networks, had_grant = networks.pop(alloc_id, None), metadata.pop(alloc_id, None)
+        if had_networks or had_grant:
+            self._state = replace(self._state, networks=networks, metadata=metadata)
             await self.apply()
 
     async def apply(self, *, verify: bool = False) -> bool:
@@ -130,10 +146,10 @@ class PerimeterGuard:
             return False
         async with self._lock:
             state = self._state = self._without_ended(self._state)
-            closes = any(state.networks.values()) or any(state.perimeter.ports.values())
+            closes = state.closes_ports or bool(state.metadata)
             if not closes and not self._may_have_rules:
                 return True
-            host = await self._interfaces()
+            host = await self._interfaces() if state.closes_ports else TaskInterfaces()
             if not verify and self._applied == (state, host):
                 return True
             self._applied, self._may_have_rules = None, True
@@ -142,7 +158,12 @@ class PerimeterGuard:
                 self.enforced, self._applied = state.perimeter, (state, host)
                 self._wake.set()
             except OverlayError as error:
-                problem = f"Cannot close ports to other hosts, because {error.message}"
+                subject = (
+                    "ports to other hosts"
+                    if state.closes_ports
+                    else "cloud metadata services to tasks"
+                )
+                problem = f"Cannot close {subject}, because {error.message}"
                 self.enforced = Perimeter()
             if closes and problem and problem != self.problem:
                 log.warning("private ports are not fully protected", reason=problem)
@@ -169,7 +190,7 @@ class PerimeterGuard:
             self._wake.clear()
             if is_due := loop.time() >= self._verify_at_s:
                 self._verify_at_s = loop.time() + VERIFY_S
-            is_active = await self.apply(verify=is_due) and self._may_have_rules
+            is_active = await self.apply(verify=is_due) and self._state.closes_ports
             await wait_at_most(self._wake, SCAN_S if is_active else VERIFY_S)
 
     async def _follow(self, registered: asyncio.Event) -> None:
@@ -215,11 +236,15 @@ class PerimeterGuard:
             if alloc_id in self._assigned or self._is_running(alloc_id)
         }
         networks = {key: cidrs for key, cidrs in state.networks.items() if self._is_running(key)}
-        return replace(state, perimeter=replace(state.perimeter, ports=ports), networks=networks)
+        metadata = {key: cidrs for key, cidrs in state.metadata.items() if self._is_running(key)}
+        perimeter = replace(state.perimeter, ports=ports)
+        return replace(state, perimeter=perimeter, networks=networks, metadata=metadata)
 
     def _load(self, state: _State, host: TaskInterfaces, *, verify: bool) -> str:
         networks = (cidr for cidrs in state.networks.values() for cidr in cidrs)
-        rules = rules_for(state.perimeter, networks, host, state.cluster_cidr)
+        granted = sorted({cidr for cidrs in state.metadata.values() for cidr in cidrs})
+        metadata = Metadata(METADATA_SERVICES, tuple(granted)) if state.metadata else None
+        rules = rules_for(state.perimeter, networks, host, state.cluster_cidr, metadata)
         # A canceled caller's thread keeps running, so the threads need a lock of their own.
         with self._kernel_lock:
             if state != self._saved:

@@ -1,9 +1,9 @@
-"""Hold back an allocation's tasks until its private ports are closed to machines outside the cluster."""
+"""Hold back an allocation's tasks until its private ports are closed to machines outside the cluster, and cloud metadata to them."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from nomadpy.agent import task_env
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState, Prepared, SetupError
@@ -11,14 +11,17 @@ from nomadpy.agent.network.alloc_networks import Record, addresses
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.rules import host_block
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network import perimeter
 from nomadpy.models.network.addresses import is_within
 from nomadpy.models.network.perimeter import ClosedPort
+from nomadpy.models.network.policy import Profile
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
 from nomadpy.runtime.errors import NomadError, UnsupportedError
 
+_CONTAINERS = ("docker", "podman")
 _DEFAULT_SUBNET = NetworkSettings().subnet
 
 
@@ -32,7 +35,10 @@ class PerimeterHook(AllocHook):
         guard: PerimeterGuard,
         network_of: Callable[[str], Record | None],
         node_address: Callable[[], str],
+        metadata_allowed: Collection[str] = (),
     ) -> None:
+        """metadata_allowed: the client option `network.metadata_allow`."""
+        self._metadata_allowed = frozenset(metadata_allowed)
         self._guard = guard
         self._network_of = network_of
         self._node_address = node_address
@@ -40,15 +46,26 @@ class PerimeterHook(AllocHook):
     async def prepare(self, subject: HookedAlloc, state: HookState) -> Prepared:  # noqa: ARG002
         """See Hook."""
         alloc = subject.alloc
-        networks = task_env.group_of(alloc).networks or ()
-        is_bridged = any(network.mode == "bridge" for network in networks)
-        if not is_bridged and not ports_of(alloc):
+        group = task_env.group_of(alloc)
+        modes = {network.mode for network in group.networks or ()}
+        is_local = is_within("127.0.0.0/8", self._node_address())
+        # The host forwards the traffic of every network but its own.
+        is_forwarded = not is_local and bool(
+            modes - {"", "host", "none"}
+            or any(task.driver in _CONTAINERS for task in group.tasks or ())
+        )
+        is_bridged = "bridge" in modes
+        if not is_bridged and not is_forwarded and not ports_of(alloc):
             return Prepared()
         closed = await self._closed_ports(subject) if ports_of(alloc) else ()
         record = await asyncio.to_thread(self._network_of, alloc.id) if is_bridged else None
-        is_local = is_within("127.0.0.0/8", self._node_address())
+        if is_forwarded:
+            self._guard.close_metadata(alloc.id, self._granted(alloc, record))
         if record is not None and (record.routed or not is_local):
-            is_private = bool(closed or (alloc.job and STACK_KEY in (alloc.job.meta or {})))
+            is_private = bool(
+                any(port.reason != perimeter.BY_DEFAULT for port in closed)
+                or (alloc.job and STACK_KEY in (alloc.job.meta or {}))
+            )
             cidrs = _closed_networks(record, is_private=is_private)
             self._guard.close_networks(alloc.id, cidrs, record.routed)
         if await self._guard.apply() or not closed:
@@ -68,11 +85,23 @@ class PerimeterHook(AllocHook):
         """See Hook. Its ports open once the allocation has ended."""
         await self._guard.open_networks(subject.alloc.id)
 
+    def _granted(self, alloc: Allocation, record: Record | None) -> list[str]:
+        """Return the allocation's addresses if it may reach the metadata services."""
+        job_id = (alloc.job.parent_id if alloc.job else "") or alloc.job_id
+        names = Profile(namespace=alloc.namespace, job=job_id).names
+        if record is None or self._metadata_allowed.isdisjoint(names):
+            return []
+        return [host_block(address) for address in addresses(record)]
+
     async def _closed_ports(self, subject: HookedAlloc) -> tuple[ClosedPort, ...]:
-        may_be_private = perimeter.may_have_private_ports(task_env.group_of(subject.alloc))
+        group = task_env.group_of(subject.alloc)
+        may_be_private = perimeter.may_have_private_ports(group)
         try:
             closed = await self._guard.closed_ports(
-                subject.alloc.id, may_be_private=may_be_private, resumed=subject.resumed
+                subject.alloc.id,
+                may_be_private=may_be_private,
+                has_dynamic=perimeter.has_dynamic_ports(group),
+                resumed=subject.resumed,
             )
         except UnsupportedError:
             if may_be_private:
@@ -96,8 +125,8 @@ def _closed_networks(record: Record, *, is_private: bool) -> list[str]:
 
 
 def _override(port: ClosedPort) -> str:
-    if port.reason == perimeter.BY_SETTING:
-        return f"open dynamic ports with `nomadpy cluster unset {perimeter.DYNAMIC_PORTS_SETTING}`"
+    if port.reason in (perimeter.BY_SETTING, perimeter.BY_DEFAULT):
+        return f"open dynamic ports with `nomadpy cluster set {perimeter.DYNAMIC_PORTS_SETTING}={perimeter.ALL}`"
     if port.reason == perimeter.UNPUBLISHED:
         return f"open the port by removing it from {PRIVATE_PORTS_KEY} in the group's meta block"
     return f'open the port with meta {{ {PUBLIC_PORTS_KEY} = "{port.label}" }} in the group'

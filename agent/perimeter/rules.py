@@ -18,6 +18,25 @@ from nomadpy.models.network.perimeter import BY_SETTING, Perimeter
 
 _INTERFACE = re.compile(r"[\w.-]{1,15}", re.ASCII)
 _FAMILIES = (("ip", ANY_IPV4), ("ip6", ANY_IPV6))
+# The tiers allow everything from a task, so the metadata policies come first.
+METADATA_PRIORITIES, TIER_PRIORITIES = PERIMETER_PRIORITIES[:2], PERIMETER_PRIORITIES[2:]
+METADATA_SERVICES = (
+    "169.254.169.254/32",  # Most clouds.
+    "169.254.42.42/32",  # Scaleway.
+    "100.100.100.200/32",  # Alibaba Cloud.
+    "168.63.129.16/32",  # Azure's host agent.
+    "fd00:ec2::254/128",
+    "fd20:ce::254/128",
+)
+METADATA_PORTS = (80, 443, 8080, 32526)
+"""Some clouds serve DNS and NTP at the same address, so only their HTTP ports are closed."""
+
+
+class Metadata(NamedTuple):
+    """Closes the `services` to every packet that the host forwards, except from the `granted` CIDR blocks."""
+
+    services: tuple[str, ...]
+    granted: tuple[str, ...] = ()
 
 
 class Tier(NamedTuple):
@@ -39,10 +58,15 @@ class Rules(NamedTuple):
     local_sources: tuple[str, ...]
     bridges: tuple[str, ...]
     tiers: tuple[Tier, ...]
+    metadata: Metadata | None = None
 
 
 def rules_for(
-    perimeter: Perimeter, networks: Iterable[str], host: TaskInterfaces, cluster_cidr: str
+    perimeter: Perimeter,
+    networks: Iterable[str],
+    host: TaskInterfaces,
+    cluster_cidr: str,
+    metadata: Metadata | None = None,
 ) -> Rules | None:
     """Return None if nothing is closed. networks: the task addresses that outsiders must not route to."""
 
@@ -66,7 +90,7 @@ def rules_for(
     closed = [row for rows in perimeter.ports.values() for row in rows]
     closed_networks = without_host(networks)
     if not closed and not closed_networks:
-        return None
+        return Rules((), (), (), (), metadata) if metadata else None
     own = [host_block(address) for address in (*host.external, "::1")]
     return Rules(
         interfaces=tuple(
@@ -78,6 +102,7 @@ def rules_for(
             tier(perimeter.trusted, by_setting=False),
             tier(perimeter.allowed or (), by_setting=True),
         ),
+        metadata=metadata,
     )
 
 
@@ -90,8 +115,14 @@ def nft_script(table: str, rules: Rules | None) -> str:
     """Return the transaction that replaces a table, or deletes it."""
     lines = [f"add table inet {table}", f"delete table inet {table}"]
     if rules is not None:
-        lines += [f"table inet {table} {{", "chain prerouting {"]
-        lines += ["type filter hook prerouting priority raw - 10", *_nft_rules(rules), "}", "}"]
+        lines.append(f"table inet {table} {{")
+        if rules.tiers:
+            lines += ["chain prerouting {", "type filter hook prerouting priority raw - 10"]
+            lines += [*_nft_rules(rules), "}"]
+        if rules.metadata:
+            lines += ["chain metadata {", "type filter hook forward priority filter - 10"]
+            lines += [*_metadata_rules(rules.metadata), "}"]
+        lines.append("}")
     return "\n".join([*lines, ""])
 
 
@@ -115,12 +146,32 @@ def _nft_rules(rules: Rules) -> Iterator[str]:
             yield f"{transport} {_set(tier.ports)} fib daddr type != unicast drop"
 
 
+def _metadata_rules(metadata: Metadata) -> Iterator[str]:
+    for family, everyone in _FAMILIES:
+        if granted := _in_family(metadata.granted, everyone):
+            yield f"{family} saddr {_set(granted)} accept"
+        if services := _in_family(metadata.services, everyone):
+            yield f"{family} daddr {_set(services)} tcp dport {_set(METADATA_PORTS)} drop"
+
+
+def _metadata_policies(metadata: Metadata) -> Iterator[Policy]:
+    allow, block = METADATA_PRIORITIES
+    for _, everyone in _FAMILIES:
+        for service in _in_family(metadata.services, everyone):
+            for source in _in_family(metadata.granted, everyone):
+                yield Policy(allow, "allow", "fwd", source, service)
+            for port in METADATA_PORTS:
+                yield Policy(block, "block", "fwd", everyone, service, "tcp", port)
+
+
 def policies(rules: Rules | None) -> Iterator[Policy]:
     """Yield the IPsec policies."""
     if rules is None:
         return
+    if rules.metadata:
+        yield from _metadata_policies(rules.metadata)
     for number, tier in enumerate(rules.tiers):
-        allow, block = PERIMETER_PRIORITIES[2 * number : 2 * number + 2]
+        allow, block = TIER_PRIORITIES[2 * number : 2 * number + 2]
         for _, everyone in _FAMILIES:
             ports = [(everyone, port) for port in tier.ports]
             for cidr in _in_family(rules.bridges, everyone):

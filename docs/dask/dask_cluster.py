@@ -64,7 +64,11 @@ def dask_cluster(
     job = sdk.job(
         name,
         sdk.group(
-            "scheduler", task("scheduler", "cert", "key"), ports=["dask"], services=[service]
+            "scheduler",
+            task("scheduler", "cert", "key"),
+            ports=["dask"],
+            services=[service],
+            meta={"nomadpy_public_ports": "dask"},
         ),
         sdk.group("worker", task("worker", "cert", "key", "scheduler"), ports=["dask"], count=0),
         type="batch",

@@ -10,11 +10,21 @@ from nomadpy.models.access.namespace import Namespace
 
 
 def requires_group_network(client: Client, name: str) -> bool:
-    """Return whether a namespace is known to reject host mode. Raises CliError."""
+    """Return whether a namespace rejects host mode, or probably does. Raises CliError."""
     with ignoring_status(403, 404):
         row = client.get(f"/v1/namespace/{escaped(name)}", doing="reading the namespace")
-        return not msgspec.convert(row, Namespace).allows_host_mode
+        namespace = msgspec.convert(row, Namespace)
+        if not namespace.allows_host_mode:
+            return True
+        return not namespace.isolated().allows_host_mode and _may_isolate(client)
     return False
+
+
+def _may_isolate(client: Client) -> bool:
+    with ignoring_status(403):
+        network = client.get("/v1/network/configuration", doing="reading the cluster network")
+        return bool(network["Enabled"] and network["IsolateNamespaces"])
+    return True
 
 
 def separation_gaps(client: Client, name: str) -> list[str]:

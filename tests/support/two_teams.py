@@ -51,7 +51,8 @@ def may_reach(caller, target, path):
     listed = {f"{caller.team}/{caller.name}", f"{caller.team}/*"} & set(target.allow_from)
     if listed or path in ("published", "ingress"):
         return True
-    return not target.isolate and (path != "direct" or caller.team == target.team)
+    is_nodes_port = path == "node_port" and (target.on_host or target.port_style != "dynamic")
+    return not target.isolate and (is_nodes_port or caller.team == target.team)
 
 
 def generate(seed):

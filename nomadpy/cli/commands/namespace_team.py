@@ -1,4 +1,4 @@
-"""The flags of `namespace apply` that set up a team, and the report that follows."""
+"""The flags of `namespace apply` that restrict a namespace, and the report on a team."""
 
 from __future__ import annotations
 
@@ -32,6 +32,12 @@ FLAGS = (
         'The only static and published ports that jobs can claim, separated by commas, such as "8000-8099".',
         "ports",
     ),
+    text(
+        "network-modes",
+        "The only network modes that jobs can use, separated by commas. While namespaces are isolated, the default "
+        'is "bridge,none". A job in host mode can connect to every namespace.',
+        "modes",
+    ),
 )
 
 
@@ -43,6 +49,10 @@ def apply_flags(options: Options, namespace: dict[str, Any]) -> None:
         if namespace.get("Team") is None or not options.text("max-processes").isdecimal():
             raise UsageError("-max-processes must be a number, and requires -team")
         namespace["Team"]["MaxProcesses"] = int(options.text("max-processes"))
+    if "network-modes" in options.given:
+        modes = options.text("network-modes").replace(",", " ").split()
+        rules = namespace.get("Capabilities") or {}
+        namespace["Capabilities"] = rules | {"EnabledNetworkModes": modes or None}
     for flag, key in (("host-names", "HostNameConfiguration"), ("ports", "PortConfiguration")):
         if flag in options.given:
             allowed = options.text(flag).replace(",", " ").split()

@@ -61,8 +61,9 @@ _LOGS_MB = 100
 
 def group_block(group: Group, workload: Workload, names: Names, variables: Variables) -> Block:
     """Return the `group` block, including its tasks."""
+    public = [label for label, port in group.ports.items() if port.is_public]
     access = {
-        PUBLIC_PORTS_KEY: [label for label, port in group.ports.items() if port.is_public],
+        PUBLIC_PORTS_KEY: dict.fromkeys((*group.meta.get(PUBLIC_PORTS_KEY, "").split(), *public)),
         PRIVATE_PORTS_KEY: [label for label, port in group.ports.items() if port.is_private],
     }
     block = Block(
@@ -72,7 +73,7 @@ def group_block(group: Group, workload: Workload, names: Names, variables: Varia
         max_run_duration=duration(group.longest_s) if group.longest_s else None,
         shutdown_delay=duration(group.shutdown_delay_s) if group.shutdown_delay_s else None,
         on_interruption=group.on_interruption or None,
-        meta={key: " ".join(labels) for key, labels in access.items() if labels} | group.meta,
+        meta=group.meta | {key: " ".join(labels) for key, labels in access.items() if labels},
     )
     for wait in group.waits:
         # If a dependency recovers later, the services that depend on it should still start.

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from nomadpy.models.base import Wire, always
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
 
 EVERYONE = "*"
 """In `Namespace.shared_with`: every namespace, including those created later."""
@@ -94,3 +97,10 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
         return (
             self.team is None and is_enabled and "host" not in (rules.disabled_network_modes or ())
         )
+
+    def isolated(self) -> Namespace:
+        """Return it with the network modes that it has while namespaces are isolated. Returns itself if it keeps its own."""
+        rules = self.capabilities or NamespaceCapabilities()
+        if self.name == DEFAULT_NAMESPACE or self.team or rules.enabled_network_modes:
+            return self
+        return replace(self, capabilities=replace(rules, enabled_network_modes=["bridge", "none"]))

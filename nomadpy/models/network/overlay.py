@@ -38,6 +38,9 @@ _RANGES = (
 """The first pair avoids the default networks of AWS, Google Cloud (10.128.0.0/9), DigitalOcean, Hetzner, Docker and Podman."""
 _SHORTEST_SPECIFIC_PREFIX = 8
 
+CLOSED_BY_DEFAULT_FORMAT = 16
+"""From this format, dynamic ports are closed to outsiders, and isolation covers host mode, mapped ports and the proxy."""
+
 SubnetState = Literal["active", "retired", "released"]
 
 

@@ -18,6 +18,7 @@ MAX_NETWORKS = 32
 
 ACCESS_RULES = "a route to it has access rules"
 UNPUBLISHED = "it is not published"
+BY_DEFAULT = "it is a dynamic port"
 BY_SETTING = f"{DYNAMIC_PORTS_SETTING} is set"
 
 
@@ -34,7 +35,7 @@ class Perimeter(msgspec.Struct, frozen=True, kw_only=True):
     """What one node enforces.
 
     ports: by allocation, with an entry for each one that has host ports. trusted: the CIDR blocks that reach every port.
-    allowed: those that also reach the ports closed BY_SETTING, or None while that setting is off.
+    allowed: those that also reach the ports closed BY_SETTING, or None if the node's ordinary dynamic ports are open.
     """
 
     ports: dict[str, tuple[ClosedPort, ...]] = {}
@@ -48,6 +49,16 @@ def may_have_private_ports(group: TaskGroup) -> bool:
         service.ingress.middleware if service.ingress else has_routing_tags(service.tags)
         for holder in (group, *(group.tasks or ()))
         for service in holder.services or ()
+    )
+
+
+def has_dynamic_ports(group: TaskGroup) -> bool:
+    """Whether a group or one of its tasks requests a dynamic port."""
+    of_tasks = (task.resources.networks for task in group.tasks or () if task.resources)
+    return any(
+        network.dynamic_ports
+        for networks in (group.networks, *of_tasks)
+        for network in networks or ()
     )
 
 

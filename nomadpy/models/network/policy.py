@@ -76,7 +76,7 @@ class AllocEndpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class ClosedPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """The host ports of an allocation with `isolate`. addresses: the allocation's and its node's, IPv4 only."""
+    """The host ports of an allocation that only some jobs may use. addresses: the allocation's and its node's, IPv4 only."""
 
     addresses: tuple[str, ...]
     ports: tuple[int, ...]

@@ -74,6 +74,13 @@ def parse_port_aliases(text: str) -> list[tuple[str, int, int]]:
     return aliases
 
 
+def private_dynamic_labels(group: TaskGroup) -> set[str]:
+    """Like `private_labels`, without static ports."""
+    networks = group.networks or ()
+    static = {port.label for network in networks for port in network.reserved_ports or ()}
+    return private_labels(group) - static
+
+
 def private_labels(group: TaskGroup) -> set[str]:
     """Return the labels of a group's ports that it does not declare public."""
     return {

@@ -61,7 +61,7 @@ class NewCluster(Duty):
         is_unset = not cluster_network(snapshot).modify_index
         if (
             is_unset
-            and network != ClusterNetwork()
+            and network != ClusterNetwork(isolate_namespaces=network.isolate_namespaces)
             and core.snapshot().log_format() >= SINCE_FORMAT
         ):
             await core.propose(ClusterNetworkSet(config=network, cas=0))

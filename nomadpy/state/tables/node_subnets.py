@@ -14,13 +14,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.terminal_status import client_terminal
-from nomadpy.models.network.overlay import ClusterNetwork, Endpoint, NodeSubnet, settings_problem
+from nomadpy.models.network.overlay import (
+    CLOSED_BY_DEFAULT_FORMAT,
+    ClusterNetwork,
+    Endpoint,
+    NodeSubnet,
+    settings_problem,
+)
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import Table, ordered, select, values
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import CLUSTER_NETWORK, NODE_SUBNETS, ONLY
+from nomadpy.state.schema import CLUSTER_NETWORK, NAMESPACES, NODE_SUBNETS, ONLY
 
 _UNSET = ClusterNetwork()
 
@@ -28,6 +34,17 @@ _UNSET = ClusterNetwork()
 def cluster_network(reads: Reads) -> ClusterNetwork:
     """Return the cluster's settings, which are disabled until they are first written."""
     return reads.rows(CLUSTER_NETWORK).get(ONLY) or _UNSET
+
+
+def isolates_namespaces(reads: Reads) -> bool:
+    """Whether there are several namespaces, and every path between them is closed by default."""
+    network = cluster_network(reads)
+    return (
+        network.enabled
+        and network.isolate_namespaces
+        and len(reads.rows(NAMESPACES)) > 1
+        and reads.log_format() >= CLOSED_BY_DEFAULT_FORMAT
+    )
 
 
 def node_subnet(reads: Reads, node_id: str) -> NodeSubnet | None:

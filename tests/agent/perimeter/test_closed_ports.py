@@ -12,7 +12,7 @@ from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network import task_interfaces
 from nomadpy.agent.overlay.host import run
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
-from nomadpy.agent.perimeter.rules import rules_for
+from nomadpy.agent.perimeter.rules import Metadata, rules_for
 from nomadpy.agent.proxy.listening import Listening
 from nomadpy.agent.proxy.table import Listener
 from nomadpy.models.network.perimeter import ACCESS_RULES, BY_SETTING, ClosedPort, Perimeter
@@ -126,6 +126,26 @@ def test_either_layer_alone_closes_ports_to_outsiders_only(host, damage):
         for caller in ("outsider", "node"):
             host.socket(caller, socket.SOCK_DGRAM).sendto(caller.encode(), (address, PRIVATE))
         assert receiver.recv(20) == b"node"
+
+
+@pytest.mark.parametrize("damage", ["nft flush ruleset", "ip xfrm policy flush"])
+def test_either_layer_alone_closes_a_metadata_service_to_tasks_without_a_grant(host, damage):
+    mock = ("10.77.0.2", "fd77::2")
+    for port in (80, 53):
+        listener = host.socket("outsider")
+        listener.bind(("::", port))
+        listener.listen(128)
+    expected = {
+        (caller, address, port): caller != "nomad" or port == 53
+        for caller in ("", "nomad", "node")
+        for address in mock
+        for port in (80, 53)
+    }
+    check(host, dict.fromkeys(expected, True))
+    metadata = Metadata(("10.77.0.2/32", "fd77::2/128"), ("10.77.2.2/32", "fd77:2::2/128"))
+    assert host.kernel.load(rules()._replace(metadata=metadata)) == ""
+    run(*damage.split())
+    check(host, expected)
 
 
 def test_rules_are_repaired_and_removed_without_touching_the_operators(host):

@@ -109,7 +109,8 @@ def cluster():
             lambda: sum(bool(n["Backend"]) for n in api.get("/v1/network/status")["Nodes"]) == 2,
             "both nodes to join",
         )
-        api.put("/v1/namespace/a", {"Name": "a"})
+        modes = {"EnabledNetworkModes": ["bridge", "none", "host"]}
+        api.put("/v1/namespace/a", {"Name": "a", "Capabilities": modes})
         api.put(
             "/v1/namespace/b", {"Name": "b", "Capabilities": {"DisabledNetworkModes": ["host"]}}
         )
@@ -598,7 +599,10 @@ def test_an_outside_host_reaches_exactly_the_listed_ports(cluster, apps, importe
         lambda: private <= answering(cluster, second, first) | answering(cluster, second, third),
         "another node to reach the private ports",
     )
+    by_default = open_ports(cluster)
+    first.cli("cluster", "set", "network.dynamic_ports_allow=all")
     reached = open_ports(cluster)
+    assert by_default == reached - ordinary
     assert not reached & (private | {("h1", 8102), ("h1", 8202)})
     assert reached >= ordinary | {("h2", port) for port in (8100, 8101, 8200, 8201)}
 

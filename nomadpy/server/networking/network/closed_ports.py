@@ -1,4 +1,4 @@
-"""List the mapped ports of jobs with `isolate`.
+"""List the mapped ports that network policy closes to other jobs.
 
 A connection to another node's port is masqueraded, so only the caller's node knows who opened it. Every node needs the list.
 """
@@ -8,21 +8,44 @@ from __future__ import annotations
 import hashlib
 
 import msgspec
+from msgspec.structs import replace
 
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.network.addresses import destination_of
-from nomadpy.models.network.policy import ClosedPorts
-from nomadpy.models.network.service_tags import private_labels
+from nomadpy.models.network.policy import EVERYONE, ClosedPorts, Profile
+from nomadpy.models.network.service_tags import private_dynamic_labels, private_labels
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.table import select
+from nomadpy.state.engine.table import select, values
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOC_ENDPOINTS
-from nomadpy.state.tables.node_subnets import node_subnet
+from nomadpy.state.schema import ALLOC_ENDPOINTS, CLUSTER, CLUSTER_NETWORK, NAMESPACES
+from nomadpy.state.tables.node_subnets import isolates_namespaces, node_subnet
 
-ISOLATED_ENDPOINTS: Key = ("by", ALLOC_ENDPOINTS.name, "isolate", True)
+SOURCE_TABLES = (ALLOC_ENDPOINTS.name, CLUSTER_NETWORK.name, NAMESPACES.name, CLUSTER.name)
+
+
+def watched_endpoints(reads: Reads) -> list[Key]:
+    """Return the state that `port_profile` and the endpoints with closed ports depend on."""
+    keys: list[Key] = [("table", name) for name in SOURCE_TABLES[1:]]
+    if isolates_namespaces(reads):
+        return [*keys, ("table", ALLOC_ENDPOINTS.name)]
+    return [*keys, ("by", ALLOC_ENDPOINTS.name, "isolate", True)]
+
+
+def port_profile(reads: Reads, profile: Profile) -> Profile | None:
+    """Return who may use a job's mapped ports and its proxy, or None if everyone may.
+
+    Sharing a namespace publishes its services' addresses, so those namespaces may connect too.
+    """
+    if profile.isolate:
+        return profile
+    namespace = reads.namespace(profile.namespace)
+    if namespace is None or not isolates_namespaces(reads):
+        return None
+    shared = (name if name == EVERYONE else f"{name}/*" for name in namespace.shared_with or ())
+    return replace(profile, allow_from=(*profile.allow_from, *shared))
 
 
 class ClosedPortsCache:
@@ -34,7 +57,7 @@ class ClosedPortsCache:
 
     def get(self, snapshot: Snapshot) -> tuple[str, list[ClosedPorts]]:
         """Return the list's digest, which is never empty, and the list."""
-        indexes = tuple(map(snapshot.table_index, (ALLOC_ENDPOINTS.name, "nodes")))
+        indexes = tuple(map(snapshot.table_index, (*SOURCE_TABLES, "nodes")))
         if indexes != self._indexes:
             rows = _closed_ports(snapshot)
             digest = hashlib.blake2b(msgspec.msgpack.encode(rows), digest_size=16).hexdigest()
@@ -58,20 +81,26 @@ def node_addresses(reads: Reads, node_id: str) -> set[str]:
 
 def _closed_ports(reads: Reads) -> list[ClosedPorts]:
     rows = []
-    for endpoint in select(reads.rows(ALLOC_ENDPOINTS), "isolate", True):
+    table = reads.rows(ALLOC_ENDPOINTS)
+    is_all = isolates_namespaces(reads)
+    for endpoint in values(table) if is_all else select(table, "isolate", True):
         alloc = reads.alloc(endpoint.alloc_id)
         group = alloc and find_group(alloc.job, alloc.task_group)
         # The scheduler reuses the ports of a lost allocation.
         if not alloc or not group or alloc.client_status in CLIENT_TERMINAL:
             continue
-        labels = private_labels(group)
-        if ports := sorted({port for _, port, label, _ in ports_of(alloc) if label in labels}):
+        # A static port is open to the world, so only `isolate` closes it to jobs.
+        labels = (
+            private_labels(group) if endpoint.profile.isolate else private_dynamic_labels(group)
+        )
+        ports = sorted({port for _, port, label, _ in ports_of(alloc) if label in labels})
+        if ports and (profile := port_profile(reads, endpoint.profile)):
             hosts = sorted(ip for ip in node_addresses(reads, alloc.node_id) if ":" not in ip)
             rows.append(
                 ClosedPorts(
                     addresses=(endpoint.address, *hosts),
                     ports=tuple(ports),
-                    profile=endpoint.profile,
+                    profile=profile,
                 )
             )
     return rows

@@ -73,7 +73,11 @@ class Perimeters:
             servers = (server.rpc for server in services.members.configuration)
             hosts = {address.rpartition(":")[0].strip("[]") for address in servers}
             trusted += (*self._node_blocks(snapshot), *_blocks(hosts))
-        perimeter = Perimeter(ports=closed, trusted=trusted, allowed=access.allowed)
+        # Without None, the node asks about each new allocation.
+        allowed = (
+            () if access.closes_by_default(_task_address(snapshot, node_id)) else access.allowed
+        )
+        perimeter = Perimeter(ports=closed, trusted=trusted, allowed=allowed)
         encoded = msgspec.msgpack.encode(perimeter, order="deterministic")
         mark = hashlib.blake2b(encoded, digest_size=16).hexdigest()
         return PerimeterReply(index=snapshot.index, mark=mark, perimeter=perimeter), keys
@@ -90,6 +94,19 @@ class Perimeters:
             self._indexes = indexes
             self._nodes = tuple(sorted({cidr for row in self._by_node.values() for cidr in row}))
         return self._nodes
+
+
+def _task_address(snapshot: Snapshot, node_id: str) -> str:
+    """Return an address of a node's task ports, and prefer one that is not on loopback."""
+    node = snapshot.node(node_id)
+    networks = (node.node_resources.node_networks if node and node.node_resources else None) or ()
+    addresses = [entry.address for network in networks for entry in network.addresses or ()]
+    return min(addresses, key=_is_loopback, default="")
+
+
+def _is_loopback(address: str) -> bool:
+    ip = destination_of(address)
+    return ip is not None and ip.is_loopback
 
 
 def _blocks(hosts: set[str]) -> list[str]:

@@ -19,10 +19,11 @@ from nomadpy.rpc.methods import network_policy
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.networking.network.closed_ports import ISOLATED_ENDPOINTS, ClosedPortsCache
+from nomadpy.server.networking.network.closed_ports import ClosedPortsCache, watched_endpoints
 from nomadpy.server.networking.network.endpoint_views import Journal, watched
 from nomadpy.server.networking.network.reachability import check
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import ALLOC_ENDPOINTS
 from nomadpy.state.tables import alloc_endpoints
 
@@ -71,10 +72,11 @@ class NetworkPolicies:
                 since = changes.index
             return Found(index=request.options.min_index + has_changes, value=changes)
 
-        shared = [ISOLATED_ENDPOINTS] if self._closed else []
-        result = await self._queries.find(
-            request.options, lambda snapshot: watched(snapshot, request.node_id) + shared, read
-        )
+        def keys(snapshot: Snapshot) -> list[Key]:
+            shared = watched_endpoints(snapshot) if self._closed else []
+            return watched(snapshot, request.node_id) + shared
+
+        result = await self._queries.find(request.options, keys, read)
         changes: EndpointChanges = result.value
         return changes
 

@@ -11,6 +11,8 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.network import perimeter
+from nomadpy.models.network.addresses import destination_of
+from nomadpy.models.network.overlay import CLOSED_BY_DEFAULT_FORMAT
 from nomadpy.models.network.perimeter import ClosedPort
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
 from nomadpy.pki.keyring import Keyring
@@ -18,7 +20,7 @@ from nomadpy.server.networking.ingress.job_routes import _group_routes
 from nomadpy.server.networking.ingress.named_middleware import Resolver
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import CLUSTER_SETTINGS
+from nomadpy.state.schema import CLUSTER, CLUSTER_SETTINGS
 from nomadpy.state.tables.service_blocks import has_own_network, service_blocks
 
 
@@ -44,7 +46,16 @@ class PortAccess:
         self._resolver = Resolver(reads, keyring)
         self._restricted: dict[tuple[str, str, int, str], set[str]] = {}
         self.allowed = self._networks(perimeter.DYNAMIC_PORTS_SETTING)
+        self._is_default = (
+            reads.rows(CLUSTER_SETTINGS).get(perimeter.DYNAMIC_PORTS_SETTING) is None
+            and reads.log_format() >= CLOSED_BY_DEFAULT_FORMAT
+        )
         self.trusted = self._networks(perimeter.TRUSTED_SETTING) or ()
+
+    def closes_by_default(self, address: str) -> bool:
+        """Whether a dynamic port at an address is closed without a setting. No outsider can reach a loopback address."""
+        ip = destination_of(address)
+        return self._is_default and not (ip is not None and ip.is_loopback)
 
     def ports(self, alloc: Allocation) -> Iterator[TaskPort]:
         """Yield an allocation's host ports."""
@@ -81,6 +92,8 @@ class PortAccess:
                 reason = ""
             elif has_rules and label not in public:
                 reason = perimeter.ACCESS_RULES
+            elif label not in public and self.closes_by_default(address):
+                reason = perimeter.BY_DEFAULT
             else:
                 reason = "" if self.allowed is None else perimeter.BY_SETTING
             container_port = targets[label] if _engine_maps(group, label) else 0
@@ -107,7 +120,12 @@ class PortAccess:
     def watched(self) -> list[Key]:
         """Return the state that the decisions so far depend on, other than the allocations."""
         jobs: list[Key] = [("table", "jobs", key[:2]) for key in self._restricted]
-        return [("table", CLUSTER_SETTINGS.name), *jobs, *self._resolver.watched()]
+        return [
+            ("table", CLUSTER_SETTINGS.name),
+            ("table", CLUSTER.name),
+            *jobs,
+            *self._resolver.watched(),
+        ]
 
     def _find_restricted(self, job: Job, group: TaskGroup) -> Iterator[str]:
         if not perimeter.may_have_private_ports(group):

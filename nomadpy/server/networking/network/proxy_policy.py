@@ -14,7 +14,7 @@ from nomadpy.models.network.policy import Profile, may_connect
 from nomadpy.models.nodes.host_ports import DEFAULT_AGENT_PORTS, agent_ports
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.server.networking.network.closed_ports import node_addresses
+from nomadpy.server.networking.network.closed_ports import node_addresses, port_profile
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import ALLOC_ENDPOINTS
 from nomadpy.state.tables.alloc_endpoints import profile_of
@@ -40,8 +40,10 @@ class ProxyPolicy:
     def _restrict(self, service: ProxiedService, instance: ProxiedInstance) -> ProxiedInstance:
         alloc = self._reads.alloc(instance.alloc_id) if instance.alloc_id else None
         profile = self._profile(alloc) if alloc else Profile(namespace=service.namespace, job="")
-        if profile.isolate and not service.publish:
-            instance = replace(instance, callers=[profile.implied_entry, *profile.allow_from])
+        # A service's own `allow` list already names its callers.
+        is_open = service.publish or (service.allow is not None and not profile.isolate)
+        if not is_open and (rule := port_profile(self._reads, profile)):
+            instance = replace(instance, callers=[rule.implied_entry, *rule.allow_from])
         if alloc is not None and not _has_chosen_address(alloc, service.name, instance):
             return instance
         self.uses_all_ports = True

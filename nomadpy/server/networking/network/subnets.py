@@ -5,6 +5,8 @@ from __future__ import annotations
 import ipaddress
 import re
 
+from msgspec.structs import replace
+
 from nomadpy.fsm import commands
 from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
@@ -65,6 +67,9 @@ class NodeSubnets:
 
         def read(snapshot: Snapshot) -> Found:
             config = node_subnets.cluster_network(snapshot)
+            if not config.modify_index:
+                initial = self._core.settings.cluster_network
+                config = replace(config, isolate_namespaces=initial.isolate_namespaces)
             return Found(index=config.modify_index, value=config)
 
         return await self._queries.answer(request.options, _WATCHED, read)

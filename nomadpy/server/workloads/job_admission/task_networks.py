@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
+
+from msgspec.structs import replace
 
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
+from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.service_tags import private_labels
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables.node_subnets import isolates_namespaces
 from nomadpy.state.tables.service_blocks import has_own_network
 
 _CONTAINER_DRIVERS = ("docker", "podman")
@@ -25,6 +30,71 @@ def network_escapes(job: Job, namespace: Namespace, *, strict: bool) -> tuple[li
         return [], []
     problems = [f"{cause}, which bypasses {rule}: {fix}" for cause, fix in _escapes(job)]
     return (problems, []) if strict else ([], problems)
+
+
+def with_own_network(group: TaskGroup) -> TaskGroup:
+    """Return the group in `bridge` mode, unless it names a mode or its containers have no network."""
+    if not group.networks and all(
+        (task.config or {}).get("network_mode") == "none" for task in group.tasks or ()
+    ):
+        return group
+    networks = group.networks or [NetworkResource()]
+    return replace(
+        group, networks=[replace(network, mode=network.mode or "bridge") for network in networks]
+    )
+
+
+def with_isolated_networks(job: Job, previous: Job | None, reads: Reads) -> Job:
+    """Give each group of an isolated namespace its own network.
+
+    A group that already runs in the host's network may depend on that, so it is left for `isolation_errors` to reject.
+    """
+    if not _is_isolated(reads.namespace(job.namespace), reads):
+        return job
+    running = () if previous is None or previous.stop else previous.task_groups or ()
+    on_host = {group.name for group in running if with_own_network(group) != group}
+    groups = [
+        group if group.name in on_host else with_own_network(group)
+        for group in job.task_groups or ()
+    ]
+    return replace(job, task_groups=groups)
+
+
+def isolation_errors(job: Job, namespace: Namespace, reads: Reads) -> list[str]:
+    """Return the ways in which a job in an isolated namespace would reach the other namespaces."""
+    if not _is_isolated(namespace, reads):
+        return []
+    return [
+        f'{cause}, which bypasses the isolation of namespace "{namespace.name}": {fix}, or ask an operator to run '
+        f"`{network_modes_command(job)}`"
+        for cause, fix in ways_out(job)
+    ]
+
+
+def ways_out(job: Job) -> Iterator[tuple[str, str]]:
+    """Yield the cause and the fix for each task or group that is outside the cluster network."""
+    yield from _escapes(job)
+    for group in job.task_groups or ():
+        for network in group.networks or ():
+            if network.mode.startswith("cni/"):
+                yield f'group "{group.name}" uses network mode "{network.mode}"', 'use "bridge"'
+
+
+def network_modes_command(job: Job) -> str:
+    """Return the command that lets a job's namespace use the host's network, and the job's CNI networks."""
+    modes = [network.mode for group in job.task_groups or () for network in group.networks or ()]
+    allowed = dict.fromkeys(filter(None, ("bridge", "none", "host", *modes)))
+    return shlex.join(
+        ("nomadpy", "namespace", "apply", "-network-modes", ",".join(allowed), job.namespace)
+    )
+
+
+def _is_isolated(namespace: Namespace | None, reads: Reads) -> bool:
+    return (
+        namespace is not None
+        and namespace.isolated() is not namespace
+        and isolates_namespaces(reads)
+    )
 
 
 def isolation_warnings(
@@ -44,7 +114,7 @@ def isolation_warnings(
         )
     # Only rules are consulted for other teams, so the warning reveals nothing about their jobs.
     others_allowed = any(
-        namespace.allows_host_mode
+        namespace.allows_host_mode and not _is_isolated(namespace, reads)
         for namespace in reads.namespaces()
         if namespace.name not in (job.namespace, DEFAULT_NAMESPACE)
     )

@@ -11,9 +11,8 @@ from msgspec.structs import replace
 from nomadpy.models.access.namespace import DEFAULT_MAX_PROCESSES, Namespace, Team
 from nomadpy.models.jobs.capabilities import DEFAULT_CAPS
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.task import Task
-from nomadpy.server.workloads.job_admission.task_networks import network_escapes
+from nomadpy.server.workloads.job_admission.task_networks import network_escapes, with_own_network
 from nomadpy.state.tables.service_blocks import service_blocks
 
 _CONTAINERS = ("docker", "podman")
@@ -33,7 +32,7 @@ def with_team_defaults(job: Job, namespace: Namespace | None) -> tuple[Job, list
     warnings: list[str] = []
     groups = [
         replace(
-            _with_network(group),
+            with_own_network(group),
             tasks=[_limited(task, namespace.team, warnings) for task in group.tasks or ()],
         )
         for group in job.task_groups or ()
@@ -55,17 +54,6 @@ def team_errors(job: Job, namespace: Namespace) -> list[str]:
             f'this version of the job lacks the limits of team namespace "{namespace.name}": submit its file again'
         )
     return errors + network_escapes(job, namespace, strict=True)[0]
-
-
-def _with_network(group: TaskGroup) -> TaskGroup:
-    if not group.networks and all(
-        (task.config or {}).get("network_mode") == "none" for task in group.tasks or ()
-    ):
-        return group
-    networks = group.networks or [NetworkResource()]
-    return replace(
-        group, networks=[replace(network, mode=network.mode or "bridge") for network in networks]
-    )
 
 
 def _limited(task: Task, team: Team, warnings: list[str]) -> Task:

@@ -7,18 +7,21 @@ import random
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.agent.hooks.base import SetupError
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.perimeter.guard import STATE_FILE, PerimeterGuard
 from nomadpy.agent.perimeter.hook import PerimeterHook
+from nomadpy.agent.perimeter.rules import nft_script
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.config.integrations.cluster_settings import value_errors
 from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite
+from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.network import perimeter
 from nomadpy.models.network.exposure import HostPorts, HostSocket
-from nomadpy.models.network.perimeter import ACCESS_RULES, BY_SETTING, UNPUBLISHED
+from nomadpy.models.network.perimeter import ACCESS_RULES, BY_DEFAULT, BY_SETTING, UNPUBLISHED
 from nomadpy.rpc.methods import cluster_settings, network_policy
 from nomadpy.runtime.errors import UnreachableError, ValidationError
 from nomadpy.server.networking.network.open_ports import OpenPorts
@@ -78,8 +81,8 @@ class RecordingGuard:
         await self.world.settled()
         return self.node.wanted()[0]
 
-    async def start(self, alloc, *, resumed=False):
-        hook = PerimeterHook(self.guard, lambda _: None, lambda: "192.0.2.1")
+    async def start(self, alloc, *, resumed=False, record=None, allowed=()):
+        hook = PerimeterHook(self.guard, lambda _: record, lambda: "192.0.2.1", allowed)
         await hook.prepare(SimpleNamespace(alloc=alloc, resumed=resumed), None)
 
     def closed(self):
@@ -131,8 +134,8 @@ async def one_host(directory):
             },
             ACCESS_RULES,
         ),
-        ({"Services": [tagged()]}, None),
-        ({"Services": [route({"Compress": True})]}, None),
+        ({"Services": [tagged()]}, BY_DEFAULT),
+        ({"Services": [route({"Compress": True})]}, BY_DEFAULT),
         ({"Services": [route(ALLOW)], "Meta": {"nomadpy_public_ports": "http"}}, None),
         ({"Services": [route(ALLOW)], "Networks": STATIC}, None),
         ({"Meta": {"nomadpy_private_ports": "http"}, "Networks": STATIC}, UNPUBLISHED),
@@ -141,7 +144,7 @@ async def one_host(directory):
 async def test_private_ports_are_closed_before_tasks_start(tmp_path, group, reason):
     async with one_host(tmp_path) as host:
         await host.start(await host.submit(**group))
-        assert host.closed() == ({"http": reason} if reason else {})
+        assert host.closed().get("http") == reason
 
 
 async def test_running_tasks_follow_updates_settings_and_new_nodes(tmp_path):
@@ -151,7 +154,7 @@ async def test_running_tasks_follow_updates_settings_and_new_nodes(tmp_path):
         await host.node.report(alloc)
         async with host.following():
             assert (await host.submit(Meta={"nomadpy_private_ports": "http"})).id == alloc.id
-            await host.until(lambda: host.closed() == {"http": UNPUBLISHED})
+            await host.until(lambda: host.closed() == {"http": UNPUBLISHED, "metrics": BY_DEFAULT})
             change = ClusterSettingsChange(set={perimeter.DYNAMIC_PORTS_SETTING: "10.1.0.0/16"})
             await host.world.call(cluster_settings.UPDATE, SettingsWrite(change=change))
             await host.until(lambda: host.closed().get("metrics") == BY_SETTING)
@@ -160,6 +163,35 @@ async def test_running_tasks_follow_updates_settings_and_new_nodes(tmp_path):
             await host.world.node("n2", http_addr="192.0.2.77:4646")
             await host.until(lambda: "192.0.2.77/32" in host.rules.tiers[0].sources)
             assert "accept" not in str(host.rules)
+
+
+async def test_an_operator_can_open_all_dynamic_ports(tmp_path):
+    async with one_host(tmp_path) as host:
+        await host.start(await host.submit())
+        assert host.closed() == {"http": BY_DEFAULT, "metrics": BY_DEFAULT}
+        async with host.following():
+            change = ClusterSettingsChange(set={perimeter.DYNAMIC_PORTS_SETTING: "all"})
+            await host.world.call(cluster_settings.UPDATE, SettingsWrite(change=change))
+            await host.until(lambda: not host.closed())
+
+
+@pytest.mark.parametrize(
+    ("allowed", "granted"),
+    [((), ()), (("other/web",), ()), (("default/*",), ("172.26.64.2/32",))],
+)
+async def test_only_listed_jobs_reach_cloud_metadata(tmp_path, allowed, granted):
+    address = {"address": "172.26.64.2/20", "interface": 0}
+    result = {"interfaces": [{"name": "eth0", "sandbox": "/netns"}], "ips": [address]}
+    record = SimpleNamespace(routed="", subnets=[], result=result)
+    async with one_host(tmp_path) as host:
+        alloc = await host.submit()
+        group = replace(alloc.job.task_groups[0], networks=[NetworkResource(mode="bridge")])
+        alloc = replace(alloc, job=replace(alloc.job, task_groups=[group]))
+        await host.start(alloc, record=record, allowed=allowed)
+        assert host.rules.metadata.granted == granted
+        assert "169.254.169.254/32" in nft_script("test", host.rules)
+        await host.guard.open_networks(alloc.id)
+        assert (host.rules is None) is bool(granted)
 
 
 async def test_ports_stay_closed_until_the_task_is_gone_whatever_the_servers_think(tmp_path):
@@ -204,7 +236,7 @@ async def test_the_ports_of_a_silent_node_are_listed_as_open(tmp_path):
         exposure = await host.world.get(network_policy.EXPOSURE)
         assert any(problem.startswith("n0: ") for problem in exposure["Problems"])
         warnings = {row["Reason"]: bool(row["Warning"]) for row in exposure["Ports"]}
-        assert warnings == {'dynamic port "http"': True, 'dynamic port "metrics"': False}
+        assert warnings == {'dynamic port "http"': True, 'dynamic port "metrics"': True}
 
 
 async def test_a_static_port_that_bypasses_access_rules_gets_a_warning(tmp_path):

@@ -32,7 +32,7 @@ def task_job(driver, config, network=BRIDGE, **fields):
 
 
 async def disable_host_mode(world):
-    rules = NamespaceCapabilities(disabled_network_modes=["host"])
+    rules = NamespaceCapabilities(enabled_network_modes=["bridge"])
     await world.leader.server.core.propose(
         commands.NamespaceUpsert(namespaces=[Namespace(name="other", capabilities=rules)])
     )
@@ -79,7 +79,12 @@ async def test_an_isolated_job_is_warned_about_the_paths_that_stay_open(strict):
     spec = job("db", group=MAPPED, NetworkPolicy=ISOLATE)
     async with two_clients(strict_network_policy=strict) as (world, *_):
         text = await warnings(world, spec)
-        assert "no group network" in text
+        assert "no group network" not in text
+        rules = NamespaceCapabilities(enabled_network_modes=["host"])
+        await world.leader.server.core.propose(
+            commands.NamespaceUpsert(namespaces=[Namespace(name="other", capabilities=rules)])
+        )
+        assert "no group network" in await warnings(world, spec)
         assert ("mapped ports" in text) is not strict
         await disable_host_mode(world)
         assert "no group network" not in await warnings(world, spec)

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import UsageError
-from nomadpy.cli.commands.cluster.port_offer import offer_closed_ports
 from nomadpy.cli.commands.cluster.remote.terminal import (
     Terminal,
     check_options,
@@ -28,7 +24,6 @@ from nomadpy.provisioning.operations.remove import Remove, RemoveOptions
 from nomadpy.provisioning.operations.repair import Repair, RepairOptions
 from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
 from nomadpy.provisioning.operations.upgrade import Upgrade, UpgradeOptions
-from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.saved_contexts import warn_of_overrides
 
 
@@ -56,7 +51,6 @@ def create_cluster(call: Call) -> None:
         with terminal.showing("Setting up the cluster"):
             context = init.apply(plan)
     hosts = [init.hosts.of(setup.host) for setup in plan.setups]
-    _offer_closed_ports(call, init.connect(context.settings()), hosts)
     route = f"through SSH to {context.ssh}" if context.ssh else f"at {context.address}"
     gap = "" if terminal.is_live else "\n"
     say(
@@ -84,7 +78,6 @@ def add_hosts(call: Call) -> None:
         if confirm(call, lines, required=plan.moves_tasks):
             with terminal.showing("Adding the hosts"):
                 hosts = add.apply(plan)
-            _offer_closed_ports(call, add.client, hosts)
             say(f"\nIn the cluster: {', '.join(host.agent.name for host in hosts)}")
 
 
@@ -196,7 +189,7 @@ def replace_host(call: Call) -> None:
     with Replace(call.client.settings, options, Terminal(flags)) as replace:
         plan = replace.plan()
         if confirm(call, plan.describe(), required=True):
-            _offer_closed_ports(call, replace.client, [replace.apply(plan)])
+            replace.apply(plan)
 
 
 def recover_quorum(call: Call) -> None:
@@ -210,8 +203,3 @@ def recover_quorum(call: Call) -> None:
         plan = recover.plan()
         if confirm(call, plan.describe(), required=True):
             recover.apply(plan)
-
-
-def _offer_closed_ports(call: Call, client: Client, hosts: Sequence[Host]) -> None:
-    addresses = (host.hostname() for host in hosts)
-    offer_closed_ports(client, addresses, may_prompt=not call.options.on("yes"))

@@ -22,8 +22,8 @@ export default function OpenPorts() {
     <>
       <Head title="Open ports" />
       <p class="wrap">
-        Machines outside the cluster can reach these ports, unless a firewall stops them. To close dynamic ports, run{" "}
-        <code>nomadpy cluster set network.dynamic_ports_allow=none</code>.
+        Machines outside the cluster can reach these ports, unless a firewall stops them. A dynamic port is closed unless its job lists it in{" "}
+        <code>nomadpy_public_ports</code>.
       </p>
       <Loaded live={live}>
         {({ Ports: ports, Problems: problems, TrustedSources: trusted }) => (
