@@ -40,43 +40,11 @@ client {
   # Finished allocations are garbage collected above this count or disk usage.
   gc_max_allocs           = 50
   gc_disk_usage_threshold = 80
-
-  # These and the driver settings below keep jobs away from the host and from other namespaces.
-  # See ../docs/concepts/security.md.
-  options {
-    "logs.read_only"        = "true"
-    "artifacts.deny"        = "127.0.0.0/8, ::1/128, 169.254.0.0/16, fe80::/10, fd00:ec2::254/128"
-    "artifacts.isolate_git" = "true"
-    "network.confine"       = "true"
-    "proxy.deny_local"      = "true"
-    "host_volumes.enforce"  = "true"
-  }
-}
-
-plugin "exec" {
-  config {
-    denied_host_uids = "0"
-    denied_host_gids = "0"
-    dynamic_users    = true
-
-    allowed_modes {
-      pid = []
-      ipc = []
-    }
-  }
 }
 
 plugin "docker" {
   config {
-    allow_privileged    = false
-    allow_image_load    = false
-    allow_log_drivers   = ["json-file", "local", "journald", "none"]
-    allow_security_opts = []
-    private_images      = true
-
-    allowed_modes {
-      network = ["host"]
-    }
+    allow_privileged = false
 
     volumes {
       enabled = false
@@ -103,7 +71,6 @@ telemetry {
   prometheus_metrics         = true
   publish_node_metrics       = true
   publish_allocation_metrics = true
-  require_token              = true
 }
 
 # Created with: nomadpy tls cert create -client -region global

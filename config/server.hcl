@@ -27,17 +27,10 @@ server {
   # When finished jobs and down nodes are garbage collected.
   job_gc_threshold  = "4h"
   node_gc_threshold = "24h"
-
-  # These keep namespaces apart. See ../docs/concepts/security.md.
-  restrict_privileged_ports = true
-  require_declared_ports    = true
-  isolate_namespace_history = true
-  strict_network_policy     = true
 }
 
 acl {
-  enabled                  = true
-  restrict_service_lookups = true
+  enabled = true
 }
 
 # Created with: nomadpy tls ca create
@@ -64,5 +57,4 @@ snapshot_agent {
 # Prometheus needs a token with agent { policy = "read" }.
 telemetry {
   prometheus_metrics = true
-  require_token      = true
 }

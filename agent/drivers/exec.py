@@ -32,7 +32,7 @@ from nomadpy.agent.drivers.base import (
 )
 from nomadpy.agent.drivers.config_schema import decode, problems
 from nomadpy.agent.drivers.exec_config import ExecTaskConfig
-from nomadpy.agent.drivers.exec_plugin_settings import ExecModes, ExecPolicy
+from nomadpy.agent.drivers.exec_plugin_settings import ExecPolicy
 from nomadpy.agent.drivers.isolation import (
     cgroups,
     container_spec,
@@ -93,7 +93,7 @@ class ExecDriver(SupervisedDriver):
             if errors := _mode_errors(name, getattr(policy, name)):
                 raise ValueError(errors[0])
         grant(policy.allow_caps, [], [])
-        modes = policy.allowed_modes or ExecModes()
+        modes = policy.allowed_modes
         for mode in (*modes.pid, *modes.ipc):
             if errors := _mode_errors("allowed_modes", mode):
                 raise ValueError(errors[0])
@@ -261,7 +261,7 @@ class ExecDriver(SupervisedDriver):
     def _denied_mode(self, kind: str, mode: str) -> list[str]:
         allowed = self._policy.allowed_modes
         default = getattr(self._policy, f"default_{kind}_mode")
-        if allowed is None or mode in ("private", default, *getattr(allowed, kind)):
+        if mode in ("private", default, *getattr(allowed, kind)):
             return []
         return [
             f"{kind}_mode {mode!r} is not allowed on this node: remove it, or ask the operator to"

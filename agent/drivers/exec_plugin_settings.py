@@ -1,19 +1,4 @@
-"""The operator's settings for the `exec` driver.
-
-Without them, jobs may use the host's PID and IPC namespaces, run as root, and share the user `nobody`. The safe values are:
-
-    plugin "exec" {
-      config {
-        allowed_modes {
-          pid = []
-          ipc = []
-        }
-        denied_host_uids = "0"
-        denied_host_gids = "0"
-        dynamic_users    = true
-      }
-    }
-"""
+"""The operator's settings for the `exec` driver."""
 
 from __future__ import annotations
 
@@ -30,19 +15,19 @@ class ExecModes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class ExecPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """`plugin "exec"`. allowed_modes: None allows all. denied_*_ids: "0,10-20".
+    """`plugin "exec"`. denied_*_ids: "0,10-20".
 
     dynamic_users: whether tasks without a `user` get a UID for their allocation alone, see dynamic_users.py.
     pids_limit: the maximum number of processes and threads per task.
     """
 
     allow_caps: list[str] = msgspec.field(default_factory=lambda: list(DEFAULT_CAPS))
-    allowed_modes: ExecModes | None = None
+    allowed_modes: ExecModes = ExecModes()
     default_pid_mode: str = "private"
     default_ipc_mode: str = "private"
     no_pivot_root: bool = False
-    denied_host_uids: str = ""
-    denied_host_gids: str = ""
-    dynamic_users: bool = False
+    denied_host_uids: str = "0"
+    denied_host_gids: str = "0"
+    dynamic_users: bool = True
     denied_envvars: list[str] = []
     pids_limit: int = 4096

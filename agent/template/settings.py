@@ -32,4 +32,4 @@ class TemplateSettings(msgspec.Struct, frozen=True, kw_only=True):
     retry_s: float = 0.25
     retry_most_s: float = 60.0
     vault_poll_s: float = 300.0
-    use_client_consul_token: bool = True
+    use_client_consul_token: bool = False

@@ -118,9 +118,9 @@ _names, _path = _listed(str), _matching("(/.*)?", "an absolute path")
 
 # fmt: off
 ARTIFACT_CACHE = Option("artifacts.cache_size", parse_size, "1GiB", "The size of the cache for downloads with a checksum")
-ARTIFACTS_DENIED = Option("artifacts.deny", _listed(_network), "169.254.0.0/16,fe80::/10,fd00:ec2::254/128",
+ARTIFACTS_DENIED = Option("artifacts.deny", _listed(_network), "127.0.0.0/8,::1/128,169.254.0.0/16,fe80::/10,fd00:ec2::254/128",
                           "The networks that artifacts cannot be downloaded from")
-ISOLATE_GIT = Option("artifacts.isolate_git", switch, "false", "Run git without the agent's credentials")
+ISOLATE_GIT = Option("artifacts.isolate_git", switch, "true", "Run git without the agent's credentials")
 LOCAL_PATHS = Option("artifacts.local_paths", _listed(_path), "", "The host directories that jobs may copy from")
 S3_HOSTS = Option("artifacts.s3_credential_hosts", _names, "", "The S3 hosts that may receive the agent's credentials")
 DNS_ADDRESSES = Option("dns.addresses", _listed(_dns_server), "", "Additional listen addresses for DNS, with optional ports")
@@ -137,14 +137,14 @@ DRIVER_BLACKLIST = Option("driver.blacklist", _names, "", "An older name of `dri
 RAW_EXEC = Option("driver.raw_exec.enable", switch, "false", "An older form of the `raw_exec` plugin's `enabled`", "false")
 ENV_DENIED = Option("env.denylist", _names, "", "More of the agent's environment variables to withhold from tasks")
 ENV_BLACKLIST = Option("env.blacklist", _names, "", "An older name of `env.denylist`")
-ENFORCE_DISKS = Option("ephemeral_disk.enforce", _matching("(?i)true|false|1|0|pressure", '"true", "false" or "pressure"'), "true",
+ENFORCE_DISKS = Option("ephemeral_disk.enforce", _matching("(?i)true|false|1|0|pressure", '"true", "false" or "pressure"'), "pressure",
                        "Evict allocations that exceed their disk size. `pressure` does so only on a nearly full disk", "true")
 FINGERPRINT_BLACKLIST = Option("fingerprint.blacklist", str, "", "An older name of `fingerprint.denylist`")
 FINGERPRINT_DENYLIST = Option("fingerprint.denylist", str, "", "With `env_aws`, do not query the EC2 metadata service")
 MANAGE_FIREWALL = Option("firewall.manage", switch, "true", "Let task traffic through ufw and firewalld")
 PROTECT_HOST = Option("host.protect", lambda text: switch(text) if text else None, "",
                       "Reserve memory for the platform, and limit all tasks together. The default is the value of `tls.auto_renew`")
-ENFORCE_VOLUMES = Option("host_volumes.enforce", switch, "false", "Enforce the capacity of host volumes", "false")
+ENFORCE_VOLUMES = Option("host_volumes.enforce", switch, "true", "Enforce the capacity of host volumes")
 REPLICA_RATE = Option("host_volumes.replica_rate", parse_size, "50MiB", "The bytes per second that a node sends to volume replicas, or 0 for no limit")
 ACCESS_LOG = Option("ingress.access_log", switch, "true", "Log each ingress request")
 FLOATING_IP = Option("ingress.floating_ip", _floating_ip, "", "An IPv4 address that moves between ingress nodes")
@@ -158,15 +158,17 @@ MAX_HEADER_KB = Option("ingress.max_header_kb", lambda text: _number(text, 16, 2
 PREFER_HTTP2 = Option("ingress.prefer_http2", switch, "false", "Prefer HTTP/2 even with HAProxy before 3.0, on which a response that was cut off then looks complete")
 TRUSTED_PROXIES = Option("ingress.trusted_proxies", _listed(lambda text: str(ipaddress.ip_network(text))), "",
                          "The CIDRs whose forwarded headers are kept")
-READ_ONLY_LOGS = Option("logs.read_only", switch, "false", "Mount the log directory read-only in tasks")
+READ_ONLY_LOGS = Option("logs.read_only", switch, "true", "Mount the log directory read-only in tasks")
 ADVERTISED = Option("network.advertised", _matching("local|nat|off", '"local", "nat" or "off"'), "off",
                     "Also use the advertised IP address for tunnels and task ports. It is on an interface (`local`), or forwarded to the host (`nat`)")
-CONFINE = Option("network.confine", switch, "false", "Apply network policy to the requests that the agent sends for a job")
+CONFINE = Option("network.confine", switch, "true", "Apply network policy to the requests that the agent sends for a job")
+METADATA_ALLOWED = Option("network.metadata_allow", _listed(_matching(r"\*|[^/]+/.+", 'NAMESPACE/JOB, NAMESPACE/* or *')), "",
+                          "The jobs whose `bridge` groups may reach a cloud's metadata service")
 PUBLIC_ADDRESS = Option("network.public_address", lambda text: text and str(ipaddress.ip_address(text)), "",
                         "The IP address at which users reach this node, for URLs and DNS advice")
 PROXY_ADDRESSES = Option("proxy.addresses", _listed(lambda text: str(ipaddress.ip_address(text))), "",
                          "The service proxy's listen addresses, instead of loopback and the task bridges")
-DENY_LOCAL = Option("proxy.deny_local", switch, "false", "Reject services that have a loopback or link-local address")
+DENY_LOCAL = Option("proxy.deny_local", switch, "true", "Reject services that have a loopback or link-local address")
 PROXY_PORT = _port("proxy.port", "4649", "The port that other nodes' proxies connect to")
 REJECT_PLAIN_HTTP = Option("proxy.reject_plain_http", switch, "false", "Accept only TLS on the web port")
 WEB_CERTIFICATE = Option("proxy.web_certificate", _path, "", "A file with the certificate and key for the web port")

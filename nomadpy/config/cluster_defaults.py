@@ -1,15 +1,17 @@
-"""Settings that new clusters start with, and that existing clusters must opt in to because they can break running jobs.
+"""The built-in safeguards, and the features that `cluster init` turns on.
 
-`cluster init` writes them to a file. A server passes its own values to each host that joins, so a cluster stays uniform
-whichever release created it. Agents and `doctor` report the ones that leave tenants exposed.
+An operator relaxes a safeguard by setting it, and `doctor` reports that. A server passes its own values to each host that
+joins, so a cluster stays uniform.
 """
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple
 
+from nomadpy.config.client_options import ARTIFACTS_DENIED
 from nomadpy.config.model import Config
 
 
@@ -17,6 +19,7 @@ class ClusterDefault(NamedTuple):
     """One setting.
 
     path: block names, then the setting's name. risk: what an unsafe value allows; "" for a setting that is not about security.
+    relaxed: the value that lifts a safeguard entirely.
     is_safe: whether a value is at least as strict as `value`; equality by default.
     """
 
@@ -24,6 +27,7 @@ class ClusterDefault(NamedTuple):
     value: Any
     applies_to: Literal["client", "server", "agent"]
     risk: str = ""
+    relaxed: Any = False
     is_safe: Callable[[Any], bool] | None = None
 
     @property
@@ -68,7 +72,9 @@ _EXEC = ("plugin", "exec", "config")
 _DOCKER = ("plugin", "docker", "config")
 _OPTIONS = ("client", "options")
 
-DEFAULTS = (
+_LINK_LOCAL = "169.254.0.0/16, fe80::/10, fd00:ec2::254/128"
+
+SAFEGUARDS = (
     ClusterDefault(
         ("acl", "restrict_service_lookups"),
         True,
@@ -98,6 +104,7 @@ DEFAULTS = (
         "true",
         "client",
         "containers can change or replace their log files",
+        "false",
     ),
     ClusterDefault(
         ("server", "strict_network_policy"),
@@ -116,16 +123,23 @@ DEFAULTS = (
         {"pid": [], "ipc": []},
         "client",
         "exec tasks can join the host's PID and IPC namespaces",
+        {"pid": ["host"], "ipc": ["host"]},
         _allows_no_host_mode,
     ),
     ClusterDefault(
-        (*_EXEC, "denied_host_uids"), "0", "client", "exec tasks can run as root", _includes_zero
+        (*_EXEC, "denied_host_uids"),
+        "0",
+        "client",
+        "exec tasks can run as root",
+        "",
+        _includes_zero,
     ),
     ClusterDefault(
         (*_EXEC, "denied_host_gids"),
         "0",
         "client",
         "exec tasks can run in the root group",
+        "",
         _includes_zero,
     ),
     ClusterDefault(
@@ -140,6 +154,7 @@ DEFAULTS = (
         ["host"],
         "client",
         "containers can join the network of another namespace's container",
+        ["*"],
         _within("host", "none"),
     ),
     ClusterDefault(
@@ -147,6 +162,7 @@ DEFAULTS = (
         ["json-file", "local", "journald", "none"],
         "client",
         "jobs can make the Docker daemon connect to any address",
+        ["*"],
         _within("json-file", "local", "journald", "none"),
     ),
     ClusterDefault(
@@ -154,12 +170,14 @@ DEFAULTS = (
         [],
         "client",
         "containers can turn off seccomp, AppArmor and SELinux",
+        ["*"],
     ),
     ClusterDefault(
         (*_DOCKER, "allow_image_load"),
         False,
         "client",
         "jobs can replace a cached image that other namespaces run",
+        True,
     ),
     ClusterDefault(
         (*_DOCKER, "private_images"),
@@ -169,9 +187,10 @@ DEFAULTS = (
     ),
     ClusterDefault(
         (*_OPTIONS, "artifacts.deny"),
-        "127.0.0.0/8, ::1/128, 169.254.0.0/16, fe80::/10, fd00:ec2::254/128",
+        ARTIFACTS_DENIED.default,
         "client",
         "artifacts can be downloaded from the host's loopback and cloud metadata services",
+        _LINK_LOCAL,
         lambda ranges: "127.0.0.0/8" in ranges and "169.254.0.0/16" in ranges,
     ),
     ClusterDefault(
@@ -179,31 +198,46 @@ DEFAULTS = (
         "true",
         "client",
         "git artifacts are cloned with the agent's SSH keys",
+        "false",
     ),
     ClusterDefault(
         (*_OPTIONS, "network.confine"),
         "true",
         "client",
         "jobs can bypass network policy through artifacts, health checks and image pulls",
+        "false",
     ),
     ClusterDefault(
         (*_OPTIONS, "proxy.deny_local"),
         "true",
         "client",
         "jobs can point the proxy at the host's loopback and cloud metadata services",
+        "false",
     ),
-    ClusterDefault((*_OPTIONS, "ephemeral_disk.enforce"), "pressure", "client"),
     ClusterDefault(
         (*_OPTIONS, "host_volumes.enforce"),
         "true",
         "client",
         "a host volume can outgrow its size and fill the node's disk",
+        "false",
     ),
-    ClusterDefault(("server", "raft_reserve_mb"), 64, "server"),
+)
+"""Each `value` is the built-in one."""
+
+FEATURES = (
     ClusterDefault(("consul", "resolve_dns"), True, "client"),
     ClusterDefault(("consul", "builtin_by_default"), True, "client"),
     ClusterDefault(("vault", "builtin_by_default"), True, "client"),
     ClusterDefault(("server", "cluster_network", "enabled"), True, "server"),
+)
+"""These open ports or take over from another program on the host, so only setup turns them on."""
+
+DEFAULTS = (
+    *SAFEGUARDS,
+    *FEATURES,
+    ClusterDefault((*_OPTIONS, "ephemeral_disk.enforce"), "pressure", "client"),
+    ClusterDefault((*_OPTIONS, "network.metadata_allow"), "", "client"),
+    ClusterDefault(("server", "raft_reserve_mb"), 64, "server"),
     ClusterDefault(("server", "cluster_network", "isolate_namespaces"), True, "server"),
 )
 
@@ -230,7 +264,20 @@ INHERITED = (
 
 def new_cluster_settings() -> dict[str, Any]:
     """Return what `cluster init` writes, by dotted name."""
-    return {default.name: default.value for default in DEFAULTS}
+    return {default.name: default.value for default in FEATURES}
+
+
+def relax_for_development(settings: dict[str, Any]) -> None:
+    """Lift the client's safeguards that parsed settings leave unset. A dev agent's jobs have `raw_exec`, so those protect nothing."""
+    for safeguard in SAFEGUARDS:
+        if safeguard.applies_to == "client":
+            *blocks, name = safeguard.path
+            body = settings
+            for block in blocks:
+                body = body.setdefault(block, {})
+                if isinstance(body, list):  # JSON files may wrap a block in a list.
+                    body = body[-1] if body else {}
+            body.setdefault(name, copy.deepcopy(safeguard.relaxed))
 
 
 def inherited_settings(config: Config) -> dict[str, Any]:
@@ -240,12 +287,12 @@ def inherited_settings(config: Config) -> dict[str, Any]:
 
 
 def unsafe_settings(config: Config) -> list[ClusterDefault]:
-    """Return the security settings that matter to this agent and are missing or relaxed."""
+    """Return the safeguards that matter to this agent and are relaxed."""
     roles = {"agent": True, "client": config.client.enabled, "server": config.server.enabled}
     return [
         default
-        for default in DEFAULTS
-        if default.risk and roles[default.applies_to] and not _is_safe(default, config)
+        for default in SAFEGUARDS
+        if roles[default.applies_to] and not _is_safe(default, config)
     ]
 
 
@@ -272,7 +319,7 @@ def quoted(value: Any) -> str:
 def _is_safe(default: ClusterDefault, config: Config) -> bool:
     value = default.configured(config)
     if value is None:
-        return False
+        return True
     return default.is_safe(value) if default.is_safe else bool(value == default.value)
 
 

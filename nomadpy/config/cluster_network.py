@@ -22,7 +22,7 @@ class ServerNetworkBlock(msgspec.Struct, frozen=True, kw_only=True):
     node_prefix: int = _DEFAULT.node_prefix
     service_cidr: str = _DEFAULT.service_cidr
     allow_unencrypted: bool = False
-    isolate_namespaces: bool = False
+    isolate_namespaces: bool = True
 
     @property
     def initial(self) -> ClusterNetwork:

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.config.cluster_defaults import relax_for_development
 from nomadpy.config.flags import read_flags
 from nomadpy.config.interfaces import network_interfaces
 from nomadpy.config.model import Config
@@ -49,7 +50,6 @@ DEV: dict[str, Any] = {
         "gc_disk_usage_threshold": 99.0,
         "gc_inode_usage_threshold": 99.0,
         "pressure": {"disk": 0.0, "memory": 0.0},
-        "options": {"ephemeral_disk.enforce": "pressure"},
     },
     "telemetry": {
         "prometheus_metrics": True,
@@ -195,6 +195,8 @@ def _parse(text: str, name: str) -> ParsedSettings:
 
 
 def _finish(parsed: ParsedSettings, *, dev: bool) -> Config:
+    if dev:
+        relax_for_development(parsed.settings)
     try:
         config = msgspec.convert(parsed.settings, Config)
     except msgspec.ValidationError as problem:

@@ -52,13 +52,13 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The total size of each namespace's images."""
     run_files_limit_mb: Annotated[int, not_negative("; 0 disables run files")] = 20 * 1024
     """The total size of the inputs and outputs of each namespace's runs."""
-    restrict_privileged_ports: bool = False
+    restrict_privileged_ports: bool = True
     """Whether ports below 1024 are limited to the default namespace and to namespaces that list them."""
-    require_declared_ports: bool = False
+    require_declared_ports: bool = True
     """Whether a job outside the default namespace can expose only the host ports that its `network` block declares."""
-    isolate_namespace_history: bool = False
+    isolate_namespace_history: bool = True
     """Whether usage and volume backups from before a namespace was created are hidden from it."""
-    strict_network_policy: bool = False
+    strict_network_policy: bool = True
     """Whether network policy extends to mapped ports, the proxy and each task's `network_mode`."""
     data_dir: str = ""
 

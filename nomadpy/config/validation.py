@@ -191,7 +191,7 @@ def _acl_warnings(config: Config) -> list[str]:
     return [
         f"{name} has no effect without ACLs: set acl {{ enabled = true }}"
         for name, is_set in dependents.items()
-        if is_set and not config.acl.enabled
+        if is_set and name in config.origins and not config.acl.enabled
     ]
 
 

@@ -61,7 +61,9 @@ def _client_settings(config: Config) -> _Settings:
     client = config.client
     for default in DEFAULTS:
         if default.applies_to == "client":
-            yield default.name, default.configured(config)
+            value = default.configured(config)
+            if default.path[0] != "client":  # The loop below compares the options.
+                yield default.name, default.value if value is None and default.risk else value
     for name, option in OPTIONS.items():
         if not name.startswith(_PER_CLIENT):
             yield f"client.options.{name}", option.read(client.options)

@@ -21,10 +21,10 @@ PRIVILEGED = "driver.docker.privileged.enabled"
 VOLUMES = "driver.docker.volumes.enabled"
 CAPS = "driver.docker.allow_caps"
 ALLOWED_PATHS = "driver.docker.volumes.allowed_paths"
-_LOG_DRIVERS = "driver.docker.allow_log_drivers"
+LOG_DRIVERS = "driver.docker.allow_log_drivers"
 _RUNTIMES = "driver.docker.allow_runtimes"
-_SECURITY_OPTS = "driver.docker.allow_security_opts"
-ALLOW_LISTS = (_LOG_DRIVERS, _RUNTIMES, _SECURITY_OPTS)
+SECURITY_OPTS = "driver.docker.allow_security_opts"
+ALLOW_LISTS = (LOG_DRIVERS, _RUNTIMES, SECURITY_OPTS)
 """A node that does not report one of these allows everything, so they cannot be constraints."""
 _NFS_FLAG = re.compile(
     r"r[ow]|hard|soft|a?sync|tcp|udp|relatime|no(atime|diratime|dev|exec|suid)|(no)?(ac|acl|cto|intr|lock|resvport)"
@@ -185,12 +185,12 @@ def _listed_needs(config: Mapping[str, Any]) -> Iterator[Need]:
     for option in config.get("security_opt") or ():
         if not re.fullmatch(r"no-new-privileges([=:]true)?|seccomp=(?!unconfined).*|.*,.*", option):
             yield Need(
-                f"security_opt {option}", _SECURITY_OPTS, option, access=f"security-opt={option}"
+                f"security_opt {option}", SECURITY_OPTS, option, access=f"security-opt={option}"
             )
     if runtime := config.get("runtime"):
         yield Need(f"runtime {runtime}", _RUNTIMES, str(runtime), access=f"runtime={runtime}")
     for block in _blocks(config, "logging"):
         if driver := block.get("type") or block.get("driver"):
             yield Need(
-                f"the log driver {driver}", _LOG_DRIVERS, str(driver), access=f"log-driver={driver}"
+                f"the log driver {driver}", LOG_DRIVERS, str(driver), access=f"log-driver={driver}"
             )

@@ -5,7 +5,6 @@ A key is always saved here first. The cluster gets it only if it would then surv
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import socket
@@ -78,6 +77,8 @@ def _read(path: Path) -> list[str]:
 
 def _remember(cluster_id: str, keys: Sequence[str]) -> tuple[Path, list[str]]:
     """Put the keys before those in the cluster's file, or create one if there are none. Return the file and its keys."""
+    import fcntl
+
     name = re.sub(r"\W", "", cluster_id)[:8]
     try:
         path = private_directory(_DIRECTORY) / f"{name}.key"

@@ -58,7 +58,7 @@ def _registers_before_prestart(job: Json) -> bool:
 _KNOWN_DIFFERENCES: tuple[tuple[Callable[[Json], bool], str], ...] = (
     (
         lambda job: any(service.get("Connect") for service in _services(job)),
-        "the node's proxy replaces Envoy, and Consul's intentions no longer restrict who can connect",
+        "the node's proxy replaces Envoy",
     ),
     (
         _has_bridge,

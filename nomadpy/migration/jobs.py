@@ -6,10 +6,14 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
 
+from nomadpy.api_client.views import view
+from nomadpy.doctor.job_exceptions import needed_exceptions
 from nomadpy.migration.behavior import known_differences, placement_problems, with_planned_policies
+from nomadpy.migration.intentions import Callers
 from nomadpy.migration.kinds import Item, Kind, NotTakenError, SkippedError
 from nomadpy.migration.reading import Json
 from nomadpy.migration.scheduler import MemoryLimits
+from nomadpy.models.jobs.job import Job
 
 _ENVOY_KINDS = ("connect-proxy:", "connect-ingress:")
 _ADDED_BY_NOMAD = frozenset(
@@ -53,8 +57,12 @@ class Jobs(Kind):
         for group in job["TaskGroups"]:
             _forget_policy_ids(group)
             item.notes += self._without_consul(group)
+        item.notes += self._callers.restrict(job)
         self._validate(item, job)
         item.notes += self._memory.lost(job)
+        item.notes += (
+            f"needs an exception: {needed}" for needed in needed_exceptions(view(Job, job))
+        )
         present = self.find(item) if job["Stop"] or self.setting.dry_run else None
         runs_here = present is not None and not present["Stop"]
         if present and runs_here and job["Stop"]:
@@ -66,6 +74,10 @@ class Jobs(Kind):
             job["Stop"] = True
             item.notes.insert(0, f"not started: {reason}")
         return job
+
+    @cached_property
+    def _callers(self) -> Callers:
+        return Callers(self.setting.source)
 
     @cached_property
     def _memory(self) -> MemoryLimits:

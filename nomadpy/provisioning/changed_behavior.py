@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.routes.jobs import job_document, job_stubs
 from nomadpy.api_client.views import view
+from nomadpy.doctor.job_exceptions import Needed, needed_exceptions
 from nomadpy.jobspec.bound_volumes import bound_requests
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.dependencies import BATCH_TYPES
@@ -16,12 +17,21 @@ from nomadpy.jobspec.validation.writers import writer_errors
 from nomadpy.models.allocations.interruptions import RECOVER
 from nomadpy.models.allocations.lease import stop_after_s
 from nomadpy.models.allocations.task_failure import TOLERATE_OOM_KEY
+from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.preview import is_preview_job
 from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted, keeps_container_files
+from nomadpy.models.network.perimeter import has_dynamic_ports
+from nomadpy.models.network.service_tags import (
+    PRIVATE_PORTS_KEY,
+    PUBLIC_PORTS_KEY,
+    private_dynamic_labels,
+)
 from nomadpy.provisioning.maintenance import job_name
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.workloads.job_admission.resource_settings import needs_oversubscription
+from nomadpy.server.workloads.job_admission.task_networks import network_modes_command, ways_out
+from nomadpy.state.tables.service_blocks import has_own_network
 
 _ROUTE_TAGS = ("traefik.", "urlprefix-")
 
@@ -81,6 +91,30 @@ def _is_internal_preview(job: Job) -> bool:
     return is_preview_job(job.id) and policy is not None and policy.egress is not None
 
 
+def _has_open_dynamic_ports(job: Job) -> bool:
+    return any(
+        has_dynamic_ports(group)
+        and (private_dynamic_labels(group) or not group.networks)
+        and PRIVATE_PORTS_KEY not in (group.meta or {})
+        for group in _groups(job)
+    )
+
+
+def _may_use_metadata(job: Job) -> bool:
+    return any(
+        has_own_network(group)
+        or any(task.driver in ("docker", "podman") for task in group.tasks or ())
+        for group in _groups(job)
+    )
+
+
+def _exceptions(job: Job) -> Iterator[Needed]:
+    yield from needed_exceptions(job)
+    if job.namespace != DEFAULT_NAMESPACE and any(ways_out(job)):
+        cause = "If namespaces are isolated, its next submission is rejected for using the host's network"
+        yield Needed(cause, f"Run: {network_modes_command(job)}")
+
+
 CHANGES: dict[str, Callable[[Job], bool]] = {
     "A container keeps its files when it restarts": _keeps_containers,
     "It stays with the volumes that it writes to, even if another node has one with the same name": _is_bound_to_volumes,
@@ -97,6 +131,8 @@ CHANGES: dict[str, Callable[[Job], bool]] = {
     ),
     "It cannot use the KV store without an attached policy": lambda job: is_converted(job.meta),
     "From its next start, a container sees an emptyDir only where it mounts it": _has_pod_volumes,
+    f'Its dynamic ports close to other namespaces and to machines outside the cluster, unless its group sets meta {{ {PUBLIC_PORTS_KEY} = "LABEL" }}': _has_open_dynamic_ports,
+    "It cannot reach a cloud's metadata service, unless the client option network.metadata_allow lists it": _may_use_metadata,
     "A preview's service on an internal network reaches only the jobs that it is connected to": _is_internal_preview,
     "A run on a host that stops responding waits for that host, or for `nomadpy node lost`": _limits_runs,
     "A drain or a reboot lets a run finish": _was_moved_by_drains,
@@ -130,4 +166,19 @@ def describe_changes(jobs: Iterable[Job]) -> list[str]:
     for change, affects in CHANGES.items():
         if names := sorted(job_name((job.namespace, job.id)) for job in jobs if affects(job)):
             lines += [f"  {change}:", f"    {one_line(', '.join(names))}"]
-    return ["These jobs will behave differently:", *lines] if lines else []
+    changes = ["These jobs will behave differently:", *lines] if lines else []
+    return changes + _describe_exceptions(jobs)
+
+
+def _describe_exceptions(jobs: list[Job]) -> list[str]:
+    names: dict[Needed, list[str]] = {}
+    for job in jobs:
+        for needed in _exceptions(job):
+            names.setdefault(needed, []).append(job_name((job.namespace, job.id)))
+    lines = [
+        line
+        for needed, affected in sorted(names.items())
+        for line in (f"  {one_line(str(needed))}", f"    {one_line(', '.join(sorted(affected)))}")
+    ]
+    heading = "These jobs need an exception from a safeguard. Unless they have it, grant it before you continue:"
+    return [heading, *lines] if lines else []

@@ -38,8 +38,8 @@ def test_an_unknown_key_gets_a_warning_with_the_nearest_name_and_not_its_value(
 
 
 def test_a_value_that_a_release_ignored_gets_a_warning_and_keeps_its_effect():
-    options = {"host_volumes.enforce": "yes"}
-    assert OPTIONS["host_volumes.enforce"].read(options) is False
+    options = {"driver.raw_exec.enable": "yes"}
+    assert OPTIONS["driver.raw_exec.enable"].read(options) is False
     assert 'counts as "false"' in "".join(option_warnings(options))
 
 

@@ -1,11 +1,15 @@
-"""The settings that `cluster init` writes and `cluster join` inherits."""
+"""The built-in safeguards, and the settings that `cluster init` writes and `cluster join` inherits."""
 
 import json
 
+import msgspec
 import pytest
 
+from nomadpy.agent.drivers.docker.policy import DockerPolicy
+from nomadpy.agent.drivers.exec_plugin_settings import ExecPolicy
+from nomadpy.config.client_options import OPTIONS
 from nomadpy.config.cluster_defaults import (
-    DEFAULTS,
+    SAFEGUARDS,
     inherited_settings,
     new_cluster_settings,
     render,
@@ -15,7 +19,17 @@ from nomadpy.config.load import load, load_text, unused_settings
 from nomadpy.provisioning.local.machine import DEFAULTS as DEFAULTS_FILE
 
 ROLES = {"server": True, "client": True, "data_dir": "/var/lib/nomadpy"}
-SECURITY = [default for default in DEFAULTS if default.risk]
+RELAXED = render({safeguard.name: safeguard.relaxed for safeguard in SAFEGUARDS})
+
+
+def effective(config):
+    """Return what the agent's parts make of every safeguard."""
+    options = {name: option.read(config.client.options) for name, option in OPTIONS.items()}
+    return (
+        (config.acl, config.telemetry, config.server, options),
+        msgspec.convert(config.plugins.get("exec", {}), ExecPolicy),
+        msgspec.convert(config.plugins.get("docker", {}), DockerPolicy),
+    )
 
 
 def test_a_new_cluster_is_safe_and_passes_all_its_defaults_on():
@@ -25,16 +39,22 @@ def test_a_new_cluster_is_safe_and_passes_all_its_defaults_on():
     assert json.loads(json.dumps(inherited_settings(config))) == new_cluster_settings()
 
 
-def test_an_existing_cluster_passes_nothing_on_and_lacks_every_safeguard():
-    config = load_text("", flags=ROLES)
-    assert inherited_settings(config) == {}
-    assert unsafe_settings(config) == SECURITY
+@pytest.mark.parametrize("safeguard", SAFEGUARDS, ids=lambda safeguard: safeguard.name)
+def test_a_safeguard_is_built_in_and_can_be_lifted_by_name(safeguard):
+    plain = load_text("", flags=ROLES)
+    assert unsafe_settings(plain) == []
+    assert effective(load_text(safeguard.snippet, flags=ROLES)) == effective(plain)
+    lifted = load_text(render({safeguard.name: safeguard.relaxed}), flags=ROLES)
+    assert effective(lifted) != effective(plain)
+    assert unsafe_settings(lifted) == [safeguard]
+    assert inherited_settings(lifted) == {safeguard.name: safeguard.relaxed}
 
 
-@pytest.mark.parametrize("default", SECURITY, ids=lambda default: default.name)
-def test_the_suggested_snippet_fixes_its_warning(default):
-    remaining = unsafe_settings(load_text(default.snippet, flags=ROLES))
-    assert remaining == [other for other in SECURITY if other != default]
+def test_a_dev_agent_lifts_only_the_client_safeguards_that_its_files_leave_unset():
+    config = load_text('plugin "exec" { config { denied_host_uids = "0" } }', flags=ROLES, dev=True)
+    kept = {safeguard.path[-1] for safeguard in SAFEGUARDS if safeguard.applies_to != "client"}
+    lifted = {safeguard.path[-1] for safeguard in unsafe_settings(config)}
+    assert {safeguard.path[-1] for safeguard in SAFEGUARDS} - lifted == kept | {"denied_host_uids"}
 
 
 def test_an_operators_file_overrides_a_default_and_joining_hosts_inherit_that(tmp_path):
@@ -53,5 +73,5 @@ def test_an_operators_file_overrides_a_default_and_joining_hosts_inherit_that(tm
 
 
 def test_a_server_is_not_warned_about_driver_settings():
-    config = load_text("", flags={**ROLES, "client": False})
+    config = load_text(RELAXED, flags={**ROLES, "client": False})
     assert {setting.applies_to for setting in unsafe_settings(config)} == {"server", "agent"}

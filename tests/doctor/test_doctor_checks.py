@@ -136,6 +136,7 @@ def test_a_certificate_is_reported_once_its_renewal_is_overdue(tmp_path, age_day
 
 def test_every_security_warning_goes_away_with_its_fix(tmp_path):
     (tmp_path / "0.hcl").write_text(
+        "telemetry { require_token = false }\n"
         'plugin "raw_exec" { config { enabled = true } }\n'
         'plugin "docker" { config {\nallow_privileged = true\nvolumes { enabled = true }\n} }'
     )

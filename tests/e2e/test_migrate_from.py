@@ -378,3 +378,20 @@ def test_a_misbehaving_source_aborts_with_a_partial_report(
     assert "/v1/vars did not return a Nomad API response" in report.error
     nomad.next_token = "again"
     assert "is stuck in a loop" in migrate(nomad.url).error
+
+
+def test_a_connect_service_admits_only_the_jobs_that_have_it_as_an_upstream(
+    old: RealCluster, new: RealCluster, migrate: Migrate
+) -> None:
+    arguments = source(old, "mesh")
+    upstream = {"Proxy": {"Upstreams": [{"DestinationName": "ledger", "LocalBindPort": 5432}]}}
+    for name, sidecar in (("ledger", {}), ("billing", upstream)):
+        service = {"Name": name, "PortLabel": "80", "Connect": {"SidecarService": sidecar}}
+        tasks = group(
+            shell("sleep 600"), Count=0, Networks=[{"Mode": "bridge"}], Services=[service]
+        )
+        old.any_api.put("/v1/jobs", {"Job": job(name, tasks) | {"Namespace": "mesh"}})
+    migrate(*arguments)
+    for name, callers in (("ledger", ["mesh/billing"]), ("billing", [])):
+        [copied] = new.any_api.get(f"/v1/job/{name}", namespace="mesh")["TaskGroups"]
+        assert copied["Services"][0]["Proxy"]["Allow"] == callers

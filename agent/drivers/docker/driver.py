@@ -270,7 +270,7 @@ class DockerDriver:
         }
         # A written copy moves to a volume's subpath, which only root can mount.
         copies = ",writable_copies" if os.geteuid() == 0 else ""
-        attributes[DOCKER_OPTIONS_ATTRIBUTE] = f"post_start,pre_stop{copies}"
+        attributes[DOCKER_OPTIONS_ATTRIBUTE] = f"image_mount_key,post_start,pre_stop{copies}"
         if bridge:
             attributes["driver.docker.bridge_ip"] = bridge
         if self._policy.allow_privileged:
@@ -281,8 +281,7 @@ class DockerDriver:
         elif paths := [path.rstrip("/") for path in self._policy.volumes.allowed_paths]:
             attributes["driver.docker.volumes.allowed_paths"] = ",".join(paths)
         for setting in ("allow_log_drivers", "allow_runtimes", "allow_security_opts"):
-            if (allowed := getattr(self._policy, setting)) is not None:
-                attributes[f"driver.docker.{setting}"] = ",".join(allowed)
+            attributes[f"driver.docker.{setting}"] = ",".join(getattr(self._policy, setting))
         return DriverFingerprint(
             detected=True, healthy=True, description="Healthy", attributes=attributes
         )

@@ -1,20 +1,4 @@
-"""The operator's settings for the `docker` driver, and the options of its tasks.
-
-The defaults let a job join other containers' networks, make the daemon connect anywhere through a log driver, turn off
-SELinux, and replace or run other namespaces' images. The safe values are:
-
-    plugin "docker" {
-      config {
-        allowed_modes {
-          network = []
-        }
-        allow_log_drivers   = ["json-file", "local", "journald", "none"]
-        allow_security_opts = []
-        allow_image_load    = false
-        private_images      = true
-      }
-    }
-"""
+"""The operator's settings for the `docker` driver, and the options of its tasks."""
 
 from __future__ import annotations
 
@@ -101,24 +85,24 @@ class TLSPolicy(_Block, frozen=True, kw_only=True):
 
 
 class AllowedModes(_Block, frozen=True, kw_only=True):
-    """`allowed_modes`: namespace modes that reach outside the container, e.g. "host"; none by default.
+    """`allowed_modes`: namespace modes that reach outside the container, e.g. "host".
 
-    network: patterns for `network_mode` besides "bridge", "none" and the allocation's own containers; None allows all.
+    network: patterns for `network_mode` besides "bridge", "none" and the allocation's own containers.
     """
 
     pid: list[str] = []
     ipc: list[str] = []
     userns: list[str] = []
     uts: list[str] = []
-    network: list[str] | None = None
+    network: list[str] = msgspec.field(default_factory=lambda: ["host"])
 
 
 class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """`plugin "docker"`.
 
     endpoint: "" uses DOCKER_HOST or the default socket. nvidia_runtime: the runtime for tasks with NVIDIA GPUs.
-    allow_log_drivers: the drivers allowed in a task's `logging`. allow_security_opts: patterns allowed in
-    `security_opt`, in addition to no-new-privileges. For both, None allows everything. allow_grants: whether
+    allow_log_drivers: patterns for the driver in a task's `logging`. allow_security_opts: patterns allowed in
+    `security_opt`, in addition to no-new-privileges. allow_grants: whether
     `stack grant` can exempt a stack from these settings.
 
     private_images: whether an image pulled with a job's credentials is restricted to namespaces that have pulled it
@@ -134,10 +118,12 @@ class DockerPolicy(msgspec.Struct, frozen=True, kw_only=True):
     allow_grants: bool = True
     allow_caps: list[str] = msgspec.field(default_factory=lambda: list(DEFAULT_CAPS))
     allow_runtimes: list[str] = msgspec.field(default_factory=lambda: ["runc", "nvidia"])
-    allow_log_drivers: list[str] | None = None
-    allow_security_opts: list[str] | None = None
-    allow_image_load: bool = True
-    private_images: bool = False
+    allow_log_drivers: list[str] = msgspec.field(
+        default_factory=lambda: ["json-file", "local", "journald", "none"]
+    )
+    allow_security_opts: list[str] = []
+    allow_image_load: bool = False
+    private_images: bool = True
     nvidia_runtime: str = "nvidia"
     allowed_modes: AllowedModes = AllowedModes()
     auth: AuthPolicy = AuthPolicy()
@@ -224,11 +210,12 @@ class Mount(_Block, frozen=True, kw_only=True):
 
 
 class ImageMount(_Block, frozen=True, kw_only=True):
-    """`image_mount`: the /data directory of a cluster image, or one file in it."""
+    """`image_mount`: the /data directory of a cluster image, or one file in it. `key` decrypts an image that `up` encrypted."""
 
     image: str
     target: str
     file: str = ""
+    key: str = ""
 
 
 class VolumeSubpath(_Block, frozen=True, kw_only=True):

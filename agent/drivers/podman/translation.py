@@ -49,6 +49,7 @@ def engine_policy(policy: PodmanPolicy, endpoint: str) -> EnginePolicy:
         endpoint=endpoint,
         allow_privileged=policy.allow_privileged,
         allow_caps=policy.allow_caps,
+        allow_log_drivers=["*"],
         allow_security_opts=policy.allow_security_opts,
         allowed_modes=AllowedModes(network=policy.allowed_modes.network),
         private_images=policy.private_images,

@@ -52,10 +52,14 @@ def validate(call: Call) -> int:
     return status
 
 
-def _job(path: str) -> object:
+def _job(path: str) -> None:
+    from nomadpy.api_client.views import view
     from nomadpy.cli.files import job_file
+    from nomadpy.doctor.job_exceptions import needed_exceptions
+    from nomadpy.models.jobs.job import Job
 
-    return job_file.read(path)
+    for needed in needed_exceptions(view(Job, job_file.read(path).job)):
+        warn(f"{path} needs an exception from a safeguard: {needed}")
 
 
 def _policy(path: str) -> None:

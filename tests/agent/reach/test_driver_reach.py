@@ -64,9 +64,9 @@ DOCKER = [
     Denied({"security_opt": ["seccomp=unconfined"]}, "allow_privileged"),
     Denied({"security_opt": ["systempaths=unconfined"]}, "allow_privileged"),
     Denied({"security_opt": ["seccomp=/etc/passwd"]}, "outside the allocation"),
-    Denied({"security_opt": ["label=disable"]}, "allow_security_opts", by_default=False),
-    Denied({"security_opt": ["apparmor=other"]}, "allow_security_opts", by_default=False),
-    Denied({"security_opt": [PROFILE]}, "allow_security_opts", by_default=False),
+    Denied({"security_opt": ["label=disable"]}, "allow_security_opts"),
+    Denied({"security_opt": ["apparmor=other"]}, "allow_security_opts"),
+    Denied({"security_opt": [PROFILE]}, "allow_security_opts"),
     Confined({"security_opt": ["no-new-privileges"]}, "SecurityOpt"),
     Denied({"oom_score_adj": -1000}, "oom_score_adj"),
     Confined({"cap_drop": ["all"]}, "CapAdd"),
@@ -75,12 +75,12 @@ DOCKER = [
     Confined({"sysctl": {"net.core.somaxconn": "9"}}, "Sysctls"),
     # The host's loopback, and the traffic of other containers.
     *(
-        Denied({"network_mode": mode}, NETWORK, by_default=False)
+        Denied({"network_mode": mode}, NETWORK, by_default=mode != "host")
         for mode in ("host", "container:web-of-another-allocation", "team-b")
     ),
-    Denied({"mac_address": "02:42:ac:11:00:02"}, NETWORK, by_default=False),
-    Denied({"ipv4_address": "172.17.0.2"}, NETWORK, by_default=False),
-    Denied({"ipv6_address": "fd00::2"}, NETWORK, by_default=False),
+    Denied({"mac_address": "02:42:ac:11:00:02"}, NETWORK),
+    Denied({"ipv4_address": "172.17.0.2"}, NETWORK),
+    Denied({"ipv6_address": "fd00::2"}, NETWORK),
     Confined({"network_mode": "container:sidecar-own"}, "NetworkMode"),
     # Aliases work only on the named networks that the operator allows.
     Confined({"network_aliases": ["db"]}, "NetworkingConfig"),
@@ -91,9 +91,8 @@ DOCKER = [
     Denied(
         {"logging": {"type": "syslog", "config": {"syslog-address": "unix:///x"}}},
         "allow_log_drivers",
-        by_default=False,
     ),
-    Denied({"logging": {"driver": "awslogs"}}, "allow_log_drivers", by_default=False),
+    Denied({"logging": {"driver": "awslogs"}}, "allow_log_drivers"),
     # The host's files. test_mount_sources.py covers symlinks that appear after the check.
     Denied({"volumes": ["/etc:/x"]}, NO_VOLUMES),
     Denied({"volumes": ["../..:/x"]}, NO_VOLUMES),
@@ -123,7 +122,7 @@ DOCKER = [
     # Only images of the task's namespace. test_image_mounts.py covers symlinks in them.
     Confined({"image_mount": [{"image": f"nomadpy.internal/x@sha256:{0:064}", "target": "/x", "file": "f", "key": "0" * 64}]}),
     # The shared image cache. test_docker_images.py covers private_images against a registry.
-    Denied({"load": "image.tar"}, "allow_image_load", by_default=False),
+    Denied({"load": "image.tar"}, "allow_image_load"),
     Confined({"image": "other", "force_pull": True, "image_pull_timeout": "1s"}),
     Confined({"auth": {"username": "u", "password": "p", "email": "e", "server_address": "s"}}),
     Confined({"auth": {"variable": "nomad/jobs/own"}, "auth_soft_fail": True}),

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import re
 import typing
-from pathlib import Path
 
 import msgspec
 
+from nomadpy.config.cluster_defaults import render
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config
 
-_MANUAL = Path(__file__).parents[3] / "docs/concepts/security.md"
-
 
 def hardened() -> Config:
-    """The configuration in the hardening checklist, so that the tables test what operators are told to write."""
-    checklist = _MANUAL.read_text().partition("## Hardening checklist")[2]
-    return load_text(re.findall(r"```hcl\n(.*?)```", checklist, re.DOTALL)[0])
+    """The default configuration, without the host's network."""
+    allowed = render({"plugin.docker.config.allowed_modes.network": []})
+    return load_text(
+        f'plugin "exec" {{}}\n{allowed}', flags={"client": True, "data_dir": "/var/lib/nomadpy"}
+    )
 
 
 def options_of(schema: type[msgspec.Struct]) -> set[str]:

@@ -509,7 +509,7 @@ ROWS = [
     Row("GET", "/v1/regions", OPEN),
     Row("PUT", "/v1/system/gc", "management"),
     Row("PUT", "/v1/system/reconcile/summaries", "management"),
-    Row("GET", "/v1/metrics", OPEN),
+    Row("GET", "/v1/metrics", "agent:read"),
     Row("GET", "/.well-known/jwks.json", OPEN),
     Row("GET", "/.well-known/openid-configuration", OPEN, 404),
     Row("GET HEAD", "/", OPEN, 307),

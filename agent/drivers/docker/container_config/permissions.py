@@ -40,14 +40,14 @@ def check_permissions(
     if config.load and not policy.allow_image_load:
         # An archive names its own tags, so it can replace the images of other jobs.
         raise denied(policy, "load", "allow_image_load")
-    if config.logging is not None and policy.allow_log_drivers is not None:
+    if config.logging is not None:
         driver = config.logging.type or config.logging.driver or "json-file"
-        if driver not in policy.allow_log_drivers and f"log-driver={driver}" not in task.grants:
+        is_granted = f"log-driver={driver}" in task.grants
+        if not is_granted and not _matches(driver, policy.allow_log_drivers):
             raise denied(policy, f"logging type {driver!r}", "allow_log_drivers")
-    if policy.allow_security_opts is not None:
-        for option in config.security_opt:
-            if not _matches(option, (*_RESTRICTIVE_OPTIONS, *policy.allow_security_opts)):
-                raise denied(policy, f"security_opt {option[:60]!r}", "allow_security_opts")
+    for option in config.security_opt:
+        if not _matches(option, (*_RESTRICTIVE_OPTIONS, *policy.allow_security_opts)):
+            raise denied(policy, f"security_opt {option[:60]!r}", "allow_security_opts")
 
 
 def check_granted_path(path: str, real: str) -> None:
@@ -111,7 +111,7 @@ def _check_host_access(config: DockerTaskConfig, policy: DockerPolicy) -> None:
 
 def _check_network(config: DockerTaskConfig, task: TaskConfig, policy: DockerPolicy) -> None:
     allowed, mode = policy.allowed_modes.network, config.network_mode
-    if allowed is None or _matches(mode or "bridge", allowed):
+    if _matches(mode or "bridge", allowed):
         return
     if mode not in _DEFAULT_NETWORKS and not _is_sibling(mode, task):
         raise denied(policy, f"network_mode {mode!r}", "allowed_modes { network }")

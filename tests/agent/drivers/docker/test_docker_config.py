@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskPaths
 from nomadpy.agent.drivers.config_schema import decode
@@ -57,6 +58,9 @@ def task(config: dict[str, Any], **changes: Any) -> TaskConfig:
     }
     values.update(changes)
     return TaskConfig(**values)
+
+
+ANY_NETWORK = DockerPolicy(allowed_modes=AllowedModes(network=["*"]))
 
 
 def spec(
@@ -258,6 +262,7 @@ def test_miscellaneous_options_reach_the_daemon() -> None:
             "network_aliases": ["web"],
             "group_add": ["5"],
         },
+        replace(ANY_NETWORK, allow_log_drivers=["sys*"]),
         user="1000",
     )
     body, hosted = container.body, container.body["HostConfig"]
@@ -381,7 +386,7 @@ def test_a_ulimit_must_be_one_or_two_numbers(value: str) -> None:
 
 def test_a_mac_address_is_set_where_old_and_new_daemons_read_it() -> None:
     mac = "02:42:ac:11:00:63"
-    body = spec({"mac_address": mac}).body
+    body = spec({"mac_address": mac}, ANY_NETWORK).body
     assert body["MacAddress"] == mac
     assert body["NetworkingConfig"]["EndpointsConfig"] == {"bridge": {"MacAddress": mac}}
     assert "NetworkingConfig" not in spec({"mac_address": mac, "network_mode": "host"}).body

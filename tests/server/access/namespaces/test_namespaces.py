@@ -71,7 +71,7 @@ async def test_job_in_a_missing_namespace_is_rejected() -> None:
 
 
 async def test_drivers_and_network_modes_are_rejected_at_registration_plan_and_revert() -> None:
-    async with running() as world:
+    async with running(strict_network_policy=False) as world:
         await make(world)
         await world.register(job(), namespace="team")
         await world.register(job(cpu=200), namespace="team")

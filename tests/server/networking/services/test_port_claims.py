@@ -221,7 +221,10 @@ async def test_no_revert_or_rollback_takes_back_a_port_that_another_job_has_now(
     ],
 )
 async def test_an_error_names_the_holder_only_to_those_who_may_read_it(held, job_spec):
-    async with controlled() as (world, access):
+    async with controlled(require_declared_ports=False, restrict_privileged_ports=False) as (
+        world,
+        access,
+    ):
         await apply(world, "hidden", ROOT)
         await access.policy("tenant", 'namespace "default" { policy = "write" }')
         tenant = await access.token("tenant")
@@ -241,7 +244,7 @@ async def test_an_error_names_the_holder_only_to_those_who_may_read_it(held, job
 
 
 async def test_a_namespace_limits_the_ports_and_host_names_of_its_jobs():
-    async with running() as world:
+    async with running(require_declared_ports=False, restrict_privileged_ports=False) as world:
         await apply(
             world,
             port_configuration=ClaimRules(allowed=["8000-8999"], denied=["8500"]),
@@ -265,7 +268,7 @@ async def test_a_namespace_limits_the_ports_and_host_names_of_its_jobs():
 
 
 async def test_restricted_privileged_ports_are_for_the_default_namespace_and_those_that_list_them():
-    async with running(restrict_privileged_ports=True) as world:
+    async with running(require_declared_ports=False) as world:
         await apply(world)
         await world.register(static("a", 80))
         await world.register(static("b", 1024), namespace="team")

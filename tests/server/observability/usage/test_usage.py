@@ -129,7 +129,10 @@ async def test_a_token_sees_only_its_namespaces_even_though_the_jobs_are_gone(ad
         (Source("service", name, name="api"), Totals(requests=1)) for name in ("red", "blue")
     ]
     points = [task("web", namespace=name) for name in ("red", "blue", "deleted")]
-    async with managed() as admin, contextlib.AsyncExitStack() as stack:
+    async with (
+        managed(isolate_namespace_history=False) as admin,
+        contextlib.AsyncExitStack() as stack,
+    ):
         world = admin.world
         for name in ("red", "blue"):
             await admin.write(namespaces.UPSERT, NamespaceWrite(namespace=Namespace(name=name)))
