@@ -14,6 +14,9 @@ from distributed import Scheduler, Security, Worker
 ORPHAN_TIMEOUT_S = float(sys.argv[1])
 SECRETS = Path(os.environ["NOMAD_SECRETS_DIR"])
 HOST, PORT = os.environ["NOMAD_IP_dask"], int(os.environ["NOMAD_PORT_dask"])
+# The node's address does not exist in a group's own network.
+LISTEN = "::" if ":" in HOST else "0.0.0.0"  # noqa: S104
+ADDRESS = f"tls://[{HOST}]:{PORT}" if ":" in HOST else f"tls://{HOST}:{PORT}"
 REJOIN_DELAY_S = 10
 
 
@@ -33,8 +36,9 @@ async def run_scheduler(security: Security) -> None:
         return max([count, *(index(worker.name) + 1 for worker in workers)])
 
     async with Scheduler(
-        host=HOST,
+        host=LISTEN,
         port=PORT,
+        contact_address=ADDRESS,
         protocol="tls",
         security=security,
         dashboard=False,
@@ -56,8 +60,9 @@ async def run_worker(security: Security) -> None:
     worker = Worker(
         (SECRETS / "scheduler").read_text(),
         name=f"{os.environ['NOMAD_ALLOC_INDEX']}-{os.environ['NOMAD_SHORT_ALLOC_ID']}",
-        host=HOST,
+        host=LISTEN,
         port=PORT,
+        contact_address=ADDRESS,
         security=security,
         nthreads=1,
         memory_limit=f"{os.environ['NOMAD_MEMORY_LIMIT']}MiB",

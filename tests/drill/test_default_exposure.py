@@ -22,6 +22,7 @@ services:
 """
 GROUP = """
   group "NAME" {
+    meta { nomadpy_public_ports = "PUBLIC" }
     network {
       mode = "MODE"
       port "http" {}
@@ -78,7 +79,10 @@ def deploy(site):
     (site.project / "compose.yaml").write_text(COMPOSE)
     site.nomadpy("up")
     groups = "".join(
-        GROUP.replace("NAME", name).replace("MODE", mode).replace("RULE", rule)
+        GROUP.replace("NAME", name)
+        .replace("MODE", mode)
+        .replace("RULE", rule)
+        .replace("PUBLIC", "http" if name == "open" else "")
         for name, (mode, rule) in GROUPS.items()
     )
     (site.project / "wiki.hcl").write_text(f'job "wiki" {{{groups}}}')

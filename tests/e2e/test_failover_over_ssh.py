@@ -41,7 +41,7 @@ def test_the_laptop_and_ci_reach_the_remaining_servers(tmp_path):
 
         run(f"nomadpy context admin -use -ssh root@{third.address} rescue")
         assert "dev@laptop (context admin)" in run("nomadpy acl token list")
-        event = json.loads(third.run("cat /var/lib/nomadpy/audit/audit.log"))
+        event = json.loads(third.run("grep AdminAccess /var/lib/nomadpy/audit/audit.log"))
         assert event["payload"]["stage"] == "AdminAccessGranted"
         second.run("nomadpy context admin -use prod && nomadpy acl token list")
         as_nobody = (

@@ -48,7 +48,8 @@ def test_everyone_keeps_access_after_the_first_host_goes_silent(tmp_path):
         printed = third.run(*admin, SUDO_USER="ann")
         assert "add -replace" in third.run(*admin, status=1)
         audit = (third.data_dir / "audit/audit.log").read_text()
-        auth = json.loads(audit)["payload"]["auth"]
+        events = [json.loads(line)["payload"] for line in audit.splitlines()]
+        [auth] = [event["auth"] for event in events if event["stage"] == "AdminAccessGranted"]
         assert auth["name"] == "ann on h3 (context admin)"
         assert auth["accessor_id"] in printed
         assert contexts.get_context("rescue").token not in audit + printed + third.log()

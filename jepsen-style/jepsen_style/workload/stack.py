@@ -73,7 +73,8 @@ _DB_TASK = """config {{
         volume      = "data"
         destination = "storage"
       }}"""
-_WEB_GROUP = """network {
+_WEB_GROUP = """meta { nomadpy_public_ports = "http" }
+    network {
       mode = "bridge"
       port "http" { to = 80 }
     }
