@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from nomadpy.backups.keys import state_keys
 from nomadpy.server.applications.backups import alert_checks
 from nomadpy.server.applications.backups.access_recorder import AccessRecorder
 from nomadpy.server.applications.backups.clock_repair import repair_policy
@@ -52,5 +53,6 @@ def _recovery_keys(store: SettingsStore, state: Snapshot) -> ExtraKeys:
     """Let the recovery file open saved snapshots. While backups are off, that file may be gone or stolen."""
     if not (policy := policy_of(state)).url:
         return ExtraKeys([], [])
-    keys = [each.state_key for each in load_secrets(store, state).keys.generations]
+    # A state key can be a whole key file, with comments.
+    keys = state_keys(load_secrets(store, state).keys, "the backup policy").keys
     return ExtraKeys(keys[:1] if policy.enabled else [], keys)

@@ -6,8 +6,17 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from nomadpy.backups.encryption import MAGIC, BackupKeys, WrongKeyError, new_key, recipient_of
+from nomadpy.backups.encryption import (
+    MAGIC,
+    BackupKeys,
+    WrongKeyError,
+    generate_key,
+    new_key,
+    recipient_of,
+)
 from nomadpy.models.calls import Read, Write
+from nomadpy.models.cluster.backup_calls import BackupWrite
+from nomadpy.models.cluster.backups import BackupChange, EncryptionKeys
 from nomadpy.models.cluster.snapshot_keys import SnapshotKeyList, SnapshotKeysWrite
 from nomadpy.rpc.methods import backups, operator
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, PermissionDeniedError
@@ -16,7 +25,7 @@ from nomadpy.server.kernel.settings import SnapshotSettings
 from nomadpy.state.persistence import persist
 from tests.server.cluster.snapshots.test_snapshots import restore
 from tests.support.server.acl_world import Operator, managed
-from tests.support.server.backup_policy import SimulatedBucket, enable
+from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
 from tests.support.server.server_world import job, running
 
 
@@ -103,6 +112,17 @@ async def test_the_recovery_file_opens_the_snapshots_from_while_backups_are_on(m
         await add_key(world)
         await world.call(backups.DISABLE, Write())
         assert not opens(state_key, await save(world))
+        await restore(world, data)
+
+
+async def test_a_state_key_that_is_a_key_file_with_a_comment_opens_saved_snapshots(monkeypatch):
+    SimulatedBucket(monkeypatch)
+    keys = EncryptionKeys(state_key=generate_key(), password="example")
+    async with running() as world:
+        change = BackupChange(storage=STORAGE, keys=keys)
+        await world.call(backups.ENABLE, BackupWrite(change=change))
+        data = await save(world)
+        assert opens(keys.state_key, data)
         await restore(world, data)
 
 
