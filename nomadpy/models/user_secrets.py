@@ -15,10 +15,10 @@ from nomadpy.models.allocations.allocation import TaskEvent
 from nomadpy.models.allocations.compact_event import whole
 from nomadpy.models.jobs import job, resources, service, task, task_blocks
 from nomadpy.models.network import middleware
+from nomadpy.models.network.secret_tags import REDACTED as REDACTED
+from nomadpy.models.network.secret_tags import is_redacted, secret_in
 
 T = TypeVar("T")
-
-REDACTED = "<redacted>"
 
 _JOB_FIELDS: dict[type, frozenset[str]] = {
     kind: frozenset(names.split())
@@ -47,7 +47,7 @@ _JOB_FIELDS: dict[type, frozenset[str]] = {
         middleware.BasicAuth: "users",
     }.items()
 }
-"""The secret fields of a job. A service's tags and metadata are not among them, because service discovery publishes those."""
+"""The secret fields of a job. Service discovery publishes a service's metadata, and all tags but those of secret_tags.py."""
 
 _PUBLIC_OPTIONS = frozenset(
     name
@@ -125,6 +125,8 @@ class JobRedactor:
     def _field(self, struct: msgspec.Struct, name: str, value: Any) -> Any:
         if name == "path" and isinstance(value, str):
             return self._path(value)
+        if name in ("tags", "canary_tags") and isinstance(value, list):
+            return list(map(self._tag, value))
         is_secret = name in _JOB_FIELDS.get(type(struct), ())
         if is_secret and name == "config":
             return {key: self._option(key, item) for key, item in value.items()}
@@ -146,6 +148,10 @@ class JobRedactor:
                 for key, item in value.items()
             }
         return self._value(value, is_secret=name not in _PUBLIC_OPTIONS)
+
+    def _tag(self, tag: str) -> str:
+        secret = secret_in(tag)
+        return tag.removesuffix(secret) + self.placeholder(secret) if secret else tag
 
     def _path(self, path: str) -> str:
         """A health check can pass a token in its query."""
@@ -185,7 +191,7 @@ def _placeholders(value: Any, place: str) -> Iterator[str]:
     elif isinstance(value, list):
         for at, item in enumerate(value):
             yield from _placeholders(item, f"{place}[{at}]")
-    elif isinstance(value, str) and value.rpartition("?")[2] == REDACTED:
+    elif isinstance(value, str) and (value.rpartition("?")[2] == REDACTED or is_redacted(value)):
         yield place
 
 

@@ -22,6 +22,7 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.preview import is_preview_job
 from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted, keeps_container_files
 from nomadpy.models.network.perimeter import has_dynamic_ports
+from nomadpy.models.network.secret_tags import secret_in
 from nomadpy.models.network.service_tags import (
     PRIVATE_PORTS_KEY,
     PUBLIC_PORTS_KEY,
@@ -75,6 +76,16 @@ def _has_routes(job: Job) -> bool:
     )
 
 
+def _has_secret_tags(job: Job) -> bool:
+    owners = [owner for group in _groups(job) for owner in (group, *(group.tasks or ()))]
+    return any(
+        secret_in(tag)
+        for owner in owners
+        for service in owner.services or ()
+        for tag in (*(service.tags or ()), *(service.canary_tags or ()))
+    )
+
+
 def _has_pod_volumes(job: Job) -> bool:
     pods = (group.tasks for group in _groups(job) if group.tasks and len(group.tasks) > 1)
     binds = (
@@ -120,6 +131,8 @@ CHANGES: dict[str, Callable[[Job], bool]] = {
     "It stays with the volumes that it writes to, even if another node has one with the same name": _is_bound_to_volumes,
     "memory_max takes effect in new allocations outside team namespaces, unless you have changed the scheduler's settings": _has_memory_max,
     "Browsers get HTTP/1.1 from hosts whose HAProxy is older than 3.0": _has_routes,
+    "Its tags have secrets, so grant read-job-secrets to a Traefik that you run before the upgrade is finalized": _has_secret_tags,
+    'Hosts that joined with a pool\'s token stop serving its sites, unless the pool sets meta { nomadpy_ingress = "true" }': _has_routes,
     "Its next change is rejected, because two instances write to a database's files": lambda job: (
         bool(writer_errors(job, None))
     ),

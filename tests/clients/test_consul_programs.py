@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from nomadpy.demo.cluster import free_ports
+from nomadpy.models.network.secret_tags import published_tags
 from tests.support.consul.agents import NODE, ConsulClient, dev_agent
 from tests.support.partners import partner
 from tests.support.real_cluster import SECOND, group, job, shell
@@ -172,6 +173,43 @@ def test_consul_template_follows_keys_and_services(agent, go_build, tmp_path):
         agent.consul.put("/v1/kv/site/title", "Closed")
         agent.nomad.delete("/v1/job/site")
         wait_for("the changes", lambda: page.read_text() == f"Closed {keys}\n")
+
+
+def test_traefik_skips_a_service_whose_tags_are_redacted(agent):
+    (port,) = free_ports(1)
+    traefik = ConsulClient(port)
+    command = (
+        partner("traefik"),
+        "--global.checknewversion=false",
+        f"--entrypoints.web.address=127.0.0.1:{port}",
+        f"--providers.consulcatalog.endpoint.address={agent.consul.address}",
+        "--providers.consulcatalog.exposedbydefault=false",
+        "--providers.consulcatalog.refreshinterval=1s",
+    )
+
+    def register(name, view):
+        """The agent's own /v1/status/NAME is the backend."""
+        tags = [
+            "traefik.enable=true",
+            f"traefik.http.routers.{name}.rule=Path(`/v1/status/{name}`)",
+            f"traefik.http.routers.{name}.middlewares={name}",
+            f"traefik.http.middlewares.{name}.headers.customrequestheaders.X-Key=hunter2",
+        ]
+        backend = {"Address": "127.0.0.1", "Port": int(agent.consul.address.rpartition(":")[2])}
+        service = {"Name": name, "Tags": view(tags)} | backend
+        assert agent.consul.put("/v1/agent/service/register", service).status == 200
+
+    register("peers", published_tags)
+    register("leader", list)
+    try:
+        with running(agent, *command):
+            wait_for("the full tags", lambda: traefik.get("/v1/status/leader").status == 200)
+            assert traefik.get("/v1/status/peers").status == 404
+            register("peers", lambda tags: published_tags(tags)[:-1])
+            wait_for("the placeholder", lambda: traefik.get("/v1/status/peers").status == 200)
+    finally:
+        for name in ("peers", "leader"):
+            agent.consul.put(f"/v1/agent/service/deregister/{name}")
 
 
 def test_traefik_loses_no_request_during_a_rolling_update(agent):

@@ -64,3 +64,12 @@ def test_jobs_that_need_an_exception_are_listed_with_its_line():
     assert lines[0].endswith("Run: nomadpy namespace apply -network-modes bridge,none,host ops")
     assert 'plugin "exec" { config { denied_host_uids = ""' in lines[2]
     assert [line.strip() for line in lines[1::2]] == ["ops/agent", "a, b"]
+
+
+def test_a_job_with_a_secret_in_a_traefik_tag_is_named():
+    def tagged(tag):
+        job = stored("web", task={"Driver": "exec", "Services": [{"Tags": [tag]}]})
+        return "".join(describe_changes([job]))
+
+    assert "read-job-secrets" in tagged("traefik.http.middlewares.m.basicauth.users=me:hash")
+    assert "read-job-secrets" not in tagged("traefik.enable=true")

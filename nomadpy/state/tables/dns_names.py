@@ -8,6 +8,7 @@ from typing import NamedTuple
 from nomadpy.models.allocations.allocation import alloc_index
 from nomadpy.models.jobs.job import all_services
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.secret_tags import published_tags
 from nomadpy.models.network.service_tags import DNSRR_TAG
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.state.engine.table import values
@@ -36,7 +37,7 @@ def named_instance(reads: Reads, row: ServiceRegistration) -> NamedInstance:
         address=row.address,
         port=row.port,
         index=alloc_index(alloc) if alloc is not None else -1,
-        tags=row.tags or [],
+        tags=published_tags(row.tags) if row.tags else [],
         failing=bool(row.status),
         alloc_address=endpoint.address if endpoint is not None else "",
     )

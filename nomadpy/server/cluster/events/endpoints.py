@@ -14,6 +14,7 @@ import msgspec
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.principal import Principal
 from nomadpy.models.calls import EventsRead
+from nomadpy.models.network.secret_tags import SECRET_TAGS_FORMAT
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.authorization import NoObjects, of_topics
 from nomadpy.rpc.caller import Stream
@@ -32,7 +33,7 @@ from nomadpy.server.cluster.events.from_changes import PendingEvent
 from nomadpy.server.cluster.events.stream import EventStream, Position, View
 from nomadpy.server.cluster.events.view import is_partial, view_of
 from nomadpy.server.kernel.endpoint_base import Services
-from nomadpy.server.kernel.reads.job_secrets import SecretsView
+from nomadpy.server.kernel.reads.job_secrets import SECRET_TOPICS, SecretsView
 from nomadpy.server.kernel.reads.visibility import visible_node
 
 log = logs.get(__name__)
@@ -106,9 +107,12 @@ class Events:
         view = view_of(permissions, request, restrict_services=restricted)
 
         def redact(pending: PendingEvent, body: bytes) -> bytes:
-            if pending.topic == "Job":
+            if pending.topic == "Service" and self._core.log_format() < SECRET_TAGS_FORMAT:
+                return body
+            if pending.topic in SECRET_TOPICS:
                 secrets = SecretsView(permissions)
-                return secrets.event(body) if secrets.hides(pending.namespace) else body
+                is_hidden = secrets.hides(pending.namespace)
+                return secrets.event(pending.topic, body) if is_hidden else body
             if pending.topic != "Node":
                 return body
             event = msgspec.json.decode(body)

@@ -18,6 +18,7 @@ from nomadpy.models.consul.catalog import (
     SERF_HEALTH,
 )
 from nomadpy.models.envelope import Answer, QueryOptions
+from nomadpy.models.network.secret_tags import SECRET_TAGS_FORMAT
 from nomadpy.models.nodes.proxy import DEFAULT_DATACENTER
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
@@ -30,6 +31,7 @@ from nomadpy.server.integrations.catalog.view import Host, View
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads import filter_expression
 from nomadpy.server.kernel.reads.filter_values import SlowMatchError
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.list_pacing import Steps
 from nomadpy.server.kernel.reads.listing import COMPARISONS, STEP, beside_the_loop
 from nomadpy.server.kernel.reads.query import Found
@@ -127,16 +129,34 @@ class CatalogReads:
         servers = self._servers.at(snapshot.index)
         # A job can already read the metadata of the nodes that it can be placed on.
         with_meta = principal.kind == "workload" or principal.rights.allows("node:read")
+        hides = SecretsView(principal.rights).hides
+        is_upgrading = snapshot.log_format() < SECRET_TAGS_FORMAT
+        with_secrets = frozenset(
+            each
+            for each in sharing.visible_namespaces(snapshot, namespace)
+            if is_upgrading or not hides(each)
+        )
 
         async def build() -> Body:
-            query = _Query(View(snapshot, namespace, servers, with_meta=with_meta), request)
+            view = View(
+                snapshot, namespace, servers, with_meta=with_meta, with_secrets=with_secrets
+            )
+            query = _Query(view, request)
             rows: list[Any] = []
             await self._queries.pace.finish(_filtered(route.rows(query), matches, rows))
             return Body(encode(route.body(query, rows)), "")
 
         flags = tuple(sorted(request.flags.items()))
         body = await self._bodies.get(
-            (route.method.name, namespace, with_meta, request.id, options.filter, flags),
+            (
+                route.method.name,
+                namespace,
+                with_meta,
+                with_secrets,
+                request.id,
+                options.filter,
+                flags,
+            ),
             (self._servers.version, *map(snapshot.table_index, TABLES)),
             build,
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import ipaddress
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from nomadpy.models.consul.catalog import (
@@ -21,6 +21,7 @@ from nomadpy.models.consul.catalog import (
 )
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.jobs.service import WITHHELD_STATUSES, ServiceRegistration
+from nomadpy.models.network.secret_tags import published_tags
 from nomadpy.models.nodes.node import Node
 from nomadpy.server.integrations.catalog import wire
 from nomadpy.state import schema
@@ -57,13 +58,20 @@ class View:
     """The catalog as the namespace `reader` sees it."""
 
     def __init__(
-        self, reads: Reads, reader: str, servers: Sequence[Server], *, with_meta: bool = True
+        self,
+        reads: Reads,
+        reader: str,
+        servers: Sequence[Server],
+        *,
+        with_meta: bool = True,
+        with_secrets: Container[str] = (),
     ) -> None:
-        """with_meta: show the metadata of client nodes."""
+        """with_meta: show the metadata of client nodes. with_secrets: the namespaces whose tags are not redacted."""
         self._reads = reads
         self._reader = reader
         self._servers = {server.name.lower(): server for server in servers}
         self._with_meta = with_meta
+        self._with_secrets = with_secrets
         self._hosts: dict[tuple[str, str, str], Host | None] = {}
 
     @functools.cached_property
@@ -212,11 +220,14 @@ class View:
         if host is None:
             return None
         index = max(row.modify_index, stored.modify_index if stored else 0)
+        tags = row.tags or []
+        if tags and row.namespace not in self._with_secrets:
+            tags = published_tags(tags)
         service = wire.Service(
             kind=details.kind,
             id=service_id,
             service=row.service_name,
-            tags=row.tags or [],
+            tags=tags,
             address=address,
             tagged_addresses=_service_addresses(details, address, row.port),
             meta=meta,

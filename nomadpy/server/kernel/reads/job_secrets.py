@@ -17,14 +17,22 @@ from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.job import Job, JobListStub, VersionSubmission
+from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.network.secret_tags import published_tags
 from nomadpy.models.stacks.release import StackRelease
 from nomadpy.models.user_secrets import REDACTED, JobRedactor
 from nomadpy.rpc.authorization import Needs, granted
 
 T = TypeVar("T")
 
-_NEEDS: Needs = ("namespace:read-job-secrets", "namespace:submit-job", "namespace:register-job")
+READ_SECRETS: Needs = (
+    "namespace:read-job-secrets",
+    "namespace:submit-job",
+    "namespace:register-job",
+)
 """Whoever can submit a job can run it with other code, and so could print its values anyway."""
+SECRET_TOPICS: dict[str, type] = {"Job": Job, "Service": ServiceRegistration}
+"""The event topics whose payload can have secrets, with its type."""
 _NUMBERED = re.compile(re.escape(REDACTED.encode()) + rb"#[0-9]+")
 
 
@@ -37,7 +45,7 @@ class SecretsView:
 
     def hides(self, namespace: str) -> bool:
         """Whether the caller gets placeholders in this namespace."""
-        return not granted(_NEEDS, self._rights, namespace)
+        return not granted(READ_SECRETS, self._rights, namespace)
 
     def show(self, row: T) -> T:
         """Return a row as the caller may see it. One that includes no part of a job stays as it is."""
@@ -48,7 +56,15 @@ class SecretsView:
             shown = replace(row, job=self._redactor.redact(row.job))
         elif isinstance(row, StackRelease) and self.hides(row.namespace):
             shown = _without_digests(row)
+        elif isinstance(row, ServiceRegistration):
+            shown = self.service(row)
         return shown  # type: ignore[no-any-return]
+
+    def service(self, row: ServiceRegistration) -> ServiceRegistration:
+        """Return a registration as the caller may see it."""
+        if row.tags and self.hides(row.namespace):
+            return replace(row, tags=published_tags(row.tags))
+        return row
 
     def diff(self, old: Job | None, new: Job) -> JobDiff:
         """Return the diff of two jobs. It still shows which of the hidden values differ."""
@@ -58,10 +74,11 @@ class SecretsView:
         text = _NUMBERED.sub(REDACTED.encode(), msgspec.json.encode(numbered))
         return msgspec.json.decode(text, type=JobDiff)
 
-    def event(self, body: bytes) -> bytes:
-        """Return the JSON of a job's event as the caller may see it."""
+    def event(self, topic: str, body: bytes) -> bytes:
+        """Return the JSON of an event as the caller may see it. topic: one of SECRET_TOPICS."""
         event = msgspec.json.decode(body)
-        event["Payload"]["Job"] = self.show(msgspec.convert(event["Payload"]["Job"], Job))
+        payload = event["Payload"]
+        payload[topic] = self.show(msgspec.convert(payload[topic], SECRET_TOPICS[topic]))
         return msgspec.json.encode(event)
 
 

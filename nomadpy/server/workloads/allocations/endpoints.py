@@ -31,6 +31,7 @@ from nomadpy.server.access.identity.signing import sign_requested
 from nomadpy.server.access.identity.task_authority import signing_authority
 from nomadpy.server.access.variables.endpoints import NO_KEY
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.stubs import alloc_stub
@@ -94,13 +95,14 @@ class Allocs:
 
         return await self._queries.answer(request.options, [("table", "allocs", request.id)], read)
 
-    async def services(self, _: CallContext, request: calls.Read) -> Answer:
+    async def services(self, context: CallContext, request: calls.Read) -> Answer:
         """List the allocation's service registrations."""
 
         def read(snapshot: Snapshot) -> Found:
             if snapshot.alloc(request.id) is None:
                 return Found(index=snapshot.table_index("allocs"), missing="alloc not found")
-            rows = snapshot.services_by_alloc(request.id)
+            view = SecretsView(context.principal.rights)
+            rows = list(map(view.service, snapshot.services_by_alloc(request.id)))
             return Found(index=snapshot.table_index("services"), value=rows)
 
         return await self._queries.answer(

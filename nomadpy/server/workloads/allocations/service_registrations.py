@@ -24,6 +24,7 @@ from nomadpy.models.jobs.service import (
     ServiceRegistrationListStub,
     ServiceRegistrationStub,
 )
+from nomadpy.models.network.secret_tags import SECRET_TAGS_FORMAT
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.denials import reject_denied_service
 from nomadpy.rpc.dispatch import CallContext
@@ -31,6 +32,7 @@ from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.endpoint_base import Services, done
+from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import STEP, Listing
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.visibility import Visible, visible_to
@@ -68,7 +70,7 @@ class ServiceRegistrations:
                 visible.select(snapshot.services),
                 options,
                 token=lambda row: (row.namespace, row.id),
-                row=names.add,
+                row=_redacting(snapshot, context, names.add),
             )
 
         return await self._queries.page(
@@ -79,6 +81,7 @@ class ServiceRegistrations:
             read,
             body_of=lambda _listing, _index: encode(names.stubs),
             then=names.sort(),
+            version=self._core.log_format,
         )
 
     async def get_service(self, context: CallContext, request: calls.Read) -> Answer:
@@ -98,7 +101,7 @@ class ServiceRegistrations:
                 instances(snapshot).where(lambda row: row.status not in WITHHELD_STATUSES),
                 request.options,
                 token=lambda row: (row.namespace, row.id),
-                row=handle_row,
+                row=_redacting(snapshot, context, handle_row),
             )
 
         watched: list[Key] | None = None
@@ -112,6 +115,7 @@ class ServiceRegistrations:
             read,
             body_of=(lambda _listing, _index: encode(choice.rows())) if choice else None,
             watched=watched,
+            version=self._core.log_format,
         )
 
     async def delete(self, context: CallContext, request: calls.Write) -> Answer:
@@ -163,6 +167,16 @@ class ServiceRegistrations:
         if not exempt:
             require(context.needs, principal.rights, namespace)
         return Visible(namespace)
+
+
+def _redacting(
+    snapshot: Snapshot, context: CallContext, handle_row: Callable[[ServiceRegistration], object]
+) -> Callable[[ServiceRegistration], object]:
+    """Return a function that hands on each registration as the caller may see it."""
+    if context.principal.rights.management or snapshot.log_format() < SECRET_TAGS_FORMAT:
+        return handle_row
+    view = SecretsView(context.principal.rights)
+    return lambda row: handle_row(view.service(row))
 
 
 # -- pure -------------------------------------------------------------------------------------------------

@@ -310,12 +310,13 @@ class JobReads:
         ]
         return await self._queries.answer(request.options, keys, read)
 
-    async def services(self, _: CallContext, request: Read) -> Answer:
+    async def services(self, context: CallContext, request: Read) -> Answer:
         """List the job's service registrations."""
         key = (request.options.namespace, request.id)
 
         def read(snapshot: Snapshot) -> Found:
-            rows = snapshot.services_by_job(*key)
+            view = SecretsView(context.principal.rights)
+            rows = list(map(view.service, snapshot.services_by_job(*key)))
             return Found(index=snapshot.table_index("services"), value=rows)
 
         return await self._queries.answer(request.options, [("by", "services", "job", key)], read)

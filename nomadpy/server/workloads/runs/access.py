@@ -15,12 +15,14 @@ from nomadpy.rpc.authorization import Needs, granted
 from nomadpy.rpc.denials import denies_runs, denies_some_runs, launcher_of, reject_denied_runs
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import NotFoundError
+from nomadpy.server.kernel.reads.job_secrets import READ_SECRETS
 from nomadpy.state.engine.snapshot import Snapshot
 
 START = runs.SUBMIT.needs
 CANCEL = runs.CANCEL.needs
 DELETE = runs.DELETE.needs
 READ = runs.GET.needs
+READ_PARAMETERS = READ_SECRETS
 READ_LOGS: Needs = ("namespace:read-logs", "namespace:read-fs")
 READ_FILES: Needs = ("namespace:read-fs",)
 

@@ -16,7 +16,13 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.server.workloads.runs.access import READ, find_run, require_access
+from nomadpy.server.workloads.runs.access import (
+    READ,
+    READ_PARAMETERS,
+    find_run,
+    has_access,
+    require_access,
+)
 from nomadpy.server.workloads.runs.history import Listing, list_runs
 from nomadpy.server.workloads.runs.views import summary_of, view_of
 from nomadpy.state.engine.snapshot import Snapshot
@@ -107,7 +113,11 @@ class RunReads:
                 newest_first=not options.reverse,
             )
             rows = await list_runs(snapshot, listing)
-        page = [summary_of(snapshot, row) async for row in in_steps(rows[:per_page])]
+        with_parameters = has_access(snapshot, context.principal.rights, *job, READ_PARAMETERS)
+        page = [
+            summary_of(snapshot, row, with_parameters=with_parameters)
+            async for row in in_steps(rows[:per_page])
+        ]
         next_token = ""
         if len(rows) > per_page:
             next_token = f"{rows[-1].run.create_index}.{rows[-1].run.id}"

@@ -9,16 +9,23 @@ from nomadpy.models.jobs.dependency_wait import sentence
 from nomadpy.models.jobs.health import FINISHED, UNHEALTHY
 from nomadpy.models.jobs.run import QUEUED, Run, RunInstance, StoredRun
 from nomadpy.server.workloads.deployments.waits import no_room_text
-from nomadpy.server.workloads.runs.access import READ, READ_FILES, READ_LOGS, has_access
+from nomadpy.server.workloads.runs.access import (
+    READ,
+    READ_FILES,
+    READ_LOGS,
+    READ_PARAMETERS,
+    has_access,
+)
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.schema import EVALS, JOB_HEALTH, RUNS
 
 
-def summary_of(snapshot: Snapshot, row: StoredRun) -> Run:
+def summary_of(snapshot: Snapshot, row: StoredRun, *, with_parameters: bool) -> Run:
     """Return a run without its instances."""
     omitted = row.run.instances_omitted + len(row.run.instances)
-    return replace(_with_queue(snapshot, row), instances=(), instances_omitted=omitted)
+    run = replace(_with_queue(snapshot, row), instances=(), instances_omitted=omitted)
+    return run if with_parameters else _without_parameters(run)
 
 
 def view_of(snapshot: Snapshot, row: StoredRun, rights: Rights) -> Run:
@@ -34,7 +41,13 @@ def view_of(snapshot: Snapshot, row: StoredRun, rights: Rights) -> Run:
     if not has_access(snapshot, rights, *job, READ_LOGS):
         instances = tuple(map(_without_logs, run.instances))
         run = replace(run, instances=instances, withheld=(*run.withheld, "Stdout", "StderrTail"))
+    if run.meta and not has_access(snapshot, rights, *job, READ_PARAMETERS):
+        run = _without_parameters(run)
     return run
+
+
+def _without_parameters(run: Run) -> Run:
+    return replace(run, meta={}, withheld=(*run.withheld, "Meta")) if run.meta else run
 
 
 def _without_logs(instance: RunInstance) -> RunInstance:

@@ -12,6 +12,7 @@ from nomadpy.acl.workload import Workload, WorkloadRights
 from nomadpy.models.calls import JobDispatch, JobWrite
 from nomadpy.models.calls.runs import DownloadRequest, RunSubmit
 from nomadpy.models.envelope import QueryOptions
+from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import AllocResult, RunFile, TaskOutput
 from nomadpy.rpc.methods import jobs, run_files, runs
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
@@ -150,6 +151,29 @@ async def test_task_output_needs_more_than_read_job(rules, visible):
         assert [
             text for text in ("printed", "warned", "report.csv") if text in str(seen)
         ] == visible
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_visible"),
+    [
+        ('policy = "read"\ncapabilities = ["read-logs", "dispatch-job"]', False),
+        ('capabilities = ["read-job", "read-job-secrets"]', True),
+        ('policy = "write"', True),
+        ('runs "work" { policy = "read" }', True),
+    ],
+)
+async def test_parameters_need_more_than_read_job(rules, is_visible):
+    job, meta = work("work"), {"password": "hunter2"}
+    job["ParameterizedJob"] = {"MetaOptional": ["password"]}
+    async with managed() as admin:
+        caller = await caller_with(admin, rules)
+        await admin.write(jobs.REGISTER, JobWrite(job=job))
+        run = await admin.write(
+            runs.SUBMIT, RunSubmit(job_id="work", request=RunRequest(meta=meta))
+        )
+        for seen in (await caller.get(runs.GET, run["ID"]), *await caller.get(runs.LIST, "work")):
+            assert seen["Meta"] == (meta if is_visible else {})
+            assert ("Meta" in seen["Withheld"]) is not is_visible
 
 
 @pytest.mark.parametrize(
