@@ -72,6 +72,13 @@ async def test_each_secret_reaches_only_its_readers(tmp_path, s3, monkeypatch, c
         assert ("task", "the task's own variable") in finds
         assert ("client certificate", "a running task's env") in finds
 
+        # Traefik reads these with a token that has read-job-secrets.
+        for source in ("/v1/services", "/v1/service/near", "Catalog.", "events"):
+            replies = {key: text for key, text in texts.items() if source in key[1]}
+            assert ("auditor", "a login in a service tag") in leaks_and_finds(site, replies)[1], (
+                source
+            )
+
         assert {"audit log", "shared files"} <= {reader for reader, _ in texts}
         assert caplog.records
 
@@ -95,6 +102,10 @@ async def check_filters_see_no_secrets(site):
     ):
         assert await site.json("auditor", "GET", path, filter=expression)
         assert not await site.json("viewer", "GET", path, filter=expression)
+    in_tag = 'any Tags as tag { tag matches "hush" }'
+    for path in ("/v1/services", "/v1/service/near"):
+        assert await site.json("auditor", "GET", path, filter=in_tag)
+        assert not await site.json("viewer", "GET", path, filter=in_tag)
 
 
 async def check_redacted_copies_are_rejected(site):

@@ -9,8 +9,8 @@ import os
 import re
 import sys
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -25,6 +25,7 @@ from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.cluster import make_node
 from tests.support.api.access_cluster import Cluster, Response, cluster, send_request
 from tests.support.s3_servers import S3Server
@@ -46,6 +47,15 @@ _POLICIES = {
 _NEAR = """
 job "near" {
   group "g" {
+    service {
+      name     = "near"
+      provider = "nomad"
+      tags = [
+        "traefik.enable=true",
+        "traefik.http.middlewares.a.basicauth.users=ann:<local job: a login in a service tag>",
+        "traefik.http.middlewares.b.headers.customRequestHeaders.X-Key=<local job: a header in a service tag>",
+      ]
+    }
     task "t" {
       driver = "mock_driver"
       config { run_for = "1h" }
@@ -81,6 +91,8 @@ job "far" {
       name     = "far"
       provider = "nomad"
       port     = "http"
+      tags        = ["traefik.http.middlewares.a.plugin.jwt.secret=<job: another node's service tag>"]
+      canary_tags = ["traefik.http.middlewares.a.plugin.jwt.secret=<job: a canary tag>"]
       check {
         type     = "http"
         path     = "/health?token=<job: a check's query>"
@@ -132,7 +144,7 @@ job "far" {
 _BATCH = """
 job "batch" {
   type = "batch"
-  parameterized {}
+  parameterized { meta_optional = ["token"] }
   group "g" {
     task "docker" {
       driver = "docker"
@@ -151,6 +163,65 @@ job "batch" {
   }
 }
 """
+_CSI_PLUGIN = """
+job "plugin" {
+  constraint {
+    attribute = "${node.class}"
+    value     = "none"
+  }
+  group "g" {
+    task "t" {
+      driver = "docker"
+      config { image = "REGISTRY/app:1" }
+      csi_plugin {
+        id   = "disks"
+        type = "node"
+      }
+    }
+  }
+}
+"""
+_CSI_VOLUME = """
+type      = "csi"
+id        = "disk"
+plugin_id = "disks"
+capability {
+  access_mode     = "single-node-writer"
+  attachment_mode = "file-system"
+}
+mount_options { mount_flags = ["password=<write-only: a CSI mount flag>"] }
+secrets { key = "<write-only: a CSI volume's secret>" }
+"""
+_KUBERNETES = """
+apiVersion: v1
+kind: Secret
+metadata: {name: keys, namespace: red}
+stringData: {A: "<variable: a Kubernetes Secret in env>", b: "<variable: a mounted Kubernetes Secret>"}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: settings, namespace: red}
+data: {C: "<job: a ConfigMap in env>", d: "<job: a mounted ConfigMap>"}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: pod, namespace: red}
+spec:
+  containers:
+    - name: app
+      image: REGISTRY/app:1
+      args: ["<job: a Kubernetes argument>"]
+      env:
+        - {name: A, valueFrom: {secretKeyRef: {name: keys, key: A}}}
+        - {name: C, valueFrom: {configMapKeyRef: {name: settings, key: C}}}
+        - {name: E, value: "<job: a Kubernetes env value>"}
+      volumeMounts:
+        - {name: keys, mountPath: /keys}
+        - {name: settings, mountPath: /settings}
+  volumes:
+    - {name: keys, secret: {secretName: keys}}
+    - {name: settings, configMap: {name: settings}}
+"""
 _SWARM = """
 services:
   db:
@@ -168,7 +239,15 @@ services:
     command: --requirepass <job: a Compose command>
     environment: {A: "<job: a Compose environment>", B: "${DOTENV}", C: "${SHELLED}", D: "${STORED}"}
     env_file: db.env
-    labels: {a: "<job: a Compose label>", b: "${LABEL}"}
+    labels:
+      a: "<job: a Compose label>"
+      b: "${LABEL}"
+      traefik.enable: "true"
+      traefik.http.routers.db.rule: Host(`db.example.test`)
+      traefik.http.routers.db.middlewares: login,key
+      traefik.http.services.db.loadbalancer.server.port: "8080"
+      traefik.http.middlewares.login.basicauth.users: "${LOGIN}"
+      traefik.http.middlewares.key.headers.customrequestheaders.X-Key: "${HEADER}"
     healthcheck: {test: "check <job: a Compose health check>"}
     secrets: [key]
     configs: [settings]
@@ -180,7 +259,12 @@ configs:
 """
 _PROJECT = {
     "compose.yaml": _COMPOSE,
-    ".env": "DOTENV=<variable: .env>\nLABEL=<job: a label from .env>\n",
+    ".env": (
+        "DOTENV=<variable: .env>\nLABEL=<job: a label from .env>\n"
+        "HEADER=<route: a Traefik label's header from .env>\n"
+        # A bcrypt salt and hash have 53 characters.
+        f"LOGIN='ann:$2y$04$<route: a Traefik label's login from .env>{'a' * 17}'\n"
+    ),
     "db.env": "E=<variable: an env_file>\n",
     "key": "<variable: a Compose secret>",
     "app.conf": "<variable: a mounted file>",
@@ -231,9 +315,13 @@ class Site:
         stdin: str = "",
         reader: str = "admin",
         check: bool = True,
+        until: Callable[[], Awaitable[bool]] | None = None,
         **env: str,
     ) -> bytes:
-        """Run a command in the project's directory, on a machine without Docker, and return its output."""
+        """Run a command in the project's directory, on a machine without Docker, and return its output.
+
+        until: kill the command once this is true, so that it cannot clean up.
+        """
         project = self.directory / "shop"
         project.mkdir(exist_ok=True)
         for name, text in (files or {}).items():
@@ -253,6 +341,11 @@ class Site:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
+        while until and process.returncode is None:
+            if await until():
+                process.kill()
+                return (await process.communicate())[0]
+            await asyncio.sleep(0.1)
         output, _ = await process.communicate(self.marked(stdin).encode())
         assert not (check and process.returncode), output.decode()
         return output
@@ -276,7 +369,13 @@ async def _plant_in_jobs(site: Site) -> None:
         await site.cli(*run, *flags, "far.hcl", files=files)
         files = {}
     payload = base64.b64encode(site.marked("<job: a dispatched payload>").encode()).decode()
-    await site.put("/v1/job/batch/dispatch", {"Payload": payload})
+    meta = {"token": "<job: dispatched metadata>"}
+    await site.put("/v1/job/batch/dispatch", {"Payload": payload, "Meta": meta})
+    payload = base64.b64encode(site.marked("<job: a run's payload>").encode()).decode()
+    meta = {"token": "<job: a run's parameter>"}
+    await site.put("/v1/job/batch/runs", {"Payload": payload, "Meta": meta})
+    await site.cli(*run, "plugin.hcl", files={"plugin.hcl": _CSI_PLUGIN})
+    await site.cli("volume", "register", "disk.hcl", files={"disk.hcl": _CSI_VOLUME})
 
 
 async def _plant_in_stacks(site: Site) -> None:
@@ -286,6 +385,19 @@ async def _plant_in_stacks(site: Site) -> None:
         *("stack", "deploy", "-detach", "-resolve-image=never", "-c", "swarm.yaml", "swarm"),
         files={"swarm.yaml": _SWARM},
         PASSWORD="<job: stack deploy's environment>",
+    )
+    await site.cli(
+        "import", "-apply", "-detach", "kubernetes", "pod.yaml", files={"pod.yaml": _KUBERNETES}
+    )
+
+    async def is_submitted() -> bool:
+        return bool(await site.json("admin", "GET", "/v1/jobs", prefix="shop-db/run-"))
+
+    await site.cli(
+        *("stack", "run", "-read-only", "-env=A=<job: stack run -env>", "-env=COPIED"),
+        *("shop", "db", "<job: a one-off command>"),
+        until=is_submitted,
+        COPIED="<job: a variable that stack run copies>",
     )
 
 
@@ -339,10 +451,18 @@ async def _plant_in_backups(site: Site, s3: S3Server) -> None:
     await site.put("/v1/backup", {"Storage": storage, "Keys": keys})
 
 
+async def _send_heartbeats(site: Site, node: Node) -> None:
+    request = calls.NodeHeartbeat(node_id=node.id, secret_id=node.secret_id, status="ready")
+    while True:
+        with suppress(NomadError):
+            await site.cluster.client.agent._caller.call(nodes.HEARTBEAT, request)
+        await asyncio.sleep(1)
+
+
 @asynccontextmanager
 async def planted_cluster(directory: Path, s3: S3Server) -> AsyncIterator[Site]:
     """The job "near" runs on the real client. The job "far" is placed on a node that exists only in the state."""
-    async with cluster(directory, _CLIENT) as running:
+    async with cluster(directory, _CLIENT) as running, asyncio.TaskGroup() as tasks:
         site, entropy, client = Site(running, directory), SystemEntropy(), running.client
         for name, rules in _POLICIES.items():
             await site.put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
@@ -367,6 +487,7 @@ async def planted_cluster(directory: Path, s3: S3Server) -> AsyncIterator[Site]:
             datacenter="dc1",
         )
         await client.agent._caller.call(nodes.REGISTER, calls.NodeRegister(node=other))
+        heartbeats = tasks.create_task(_send_heartbeats(site, other))
         try:
             await _plant_certificates(site)
             await _plant_in_jobs(site)
@@ -384,4 +505,5 @@ async def planted_cluster(directory: Path, s3: S3Server) -> AsyncIterator[Site]:
             site.tokens |= {"task": signed.identities[0].jwt, "client's token": secret}
             yield site
         finally:
+            heartbeats.cancel()
             await site.send("admin", "DELETE", "/v1/job/near")

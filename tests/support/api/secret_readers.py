@@ -13,9 +13,11 @@ from urllib.parse import parse_qsl, quote
 
 import msgspec
 
+from nomadpy.models.calls import Read
+from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.event import TOPICS
 from nomadpy.rpc.method import AGENTS, Method
-from nomadpy.rpc.methods import METHODS
+from nomadpy.rpc.methods import METHODS, catalog
 from nomadpy.runtime.errors import NomadError
 from tests.support.api.access_cluster import substitute
 from tests.support.api.access_table import ROWS, WEB_ROWS, Row
@@ -37,7 +39,8 @@ _LISTS = {
 _REAL_PATHS = {
     "/v1/release/none": "/v1/release/{release}",
     "/v1/run/none": "/v1/run/{job}",
-    "/v1/service/none": "/v1/service/far",
+    "/v1/service/none": "/v1/service/near",
+    "/v1/volume/csi/none": "/v1/volume/csi/disk",
     "/v1/images/stack/none": "/v1/images/stack/shop",
     "/v1/acl/auth-method/none": "/v1/acl/auth-method/sso",
     "/ui/api/stack-compose/missing": "/ui/api/stack-compose/shop",
@@ -107,7 +110,22 @@ async def _replies(site: Site, reader: str, end_index: int) -> Texts:
             for path in (f"/v1/job/{job_id}/plan", f"/v1/job/{job_id}/explain", "/v1/validate/job"):
                 tasks.create_task(read("PUT", path, {}, {"Job": job, "Diff": True}))
         events = tasks.create_task(_events(site, reader, end_index))
-    return texts | events.result()
+    return texts | events.result() | await _catalog(site, reader)
+
+
+async def _catalog(site: Site, reader: str) -> Texts:
+    """Return the replies that Consul's API would relay, about the service "near" and about its node."""
+    options, texts = QueryOptions(namespace="red", token=site.tokens[reader]), {}
+    node = site.cluster.names["node"]
+    for method, name in itertools.product(vars(catalog).values(), ("near", node, "any")):
+        if isinstance(method, Method) and method.request is Read:
+            request = Read(id=name, options=options, flags={"node": node})
+            try:
+                reply = bytes((await site.cluster.client.agent._caller.call(method, request)).body)
+            except NomadError as error:
+                reply = error.message.encode()
+            texts[reader, f"{method} for {name}"] = reply
+    return texts
 
 
 async def _events(site: Site, reader: str, end_index: int) -> Texts:
