@@ -46,6 +46,8 @@ class SnapshotSource:
     def __init__(self, location: str, *, key_file: str = "", config_path: str = "") -> None:
         self.location = location
         self.is_encrypted = False
+        self.cluster: Client | None = None
+        """A running cluster whose keys may open it, if the token can read them."""
         self._key_file = key_file or os.environ.get(KEY_VARIABLE, "")
         self._config_path = config_path
 
@@ -101,6 +103,10 @@ class SnapshotSource:
             _given_keys(Path(self._key_file)).decrypt(source, target)
             return
         keys = snapshot_keys.saved_keys()
+        if self.cluster is not None:
+            with contextlib.suppress(CliError):
+                status = snapshot_keys.read_status(self.cluster, stale=True)
+                keys += (status.keys if status else None) or ()
         if configured := self.config.snapshot_agent.aws_storage.encryption_key_file:
             keys += BackupKeys(Path(configured)).keys
         if keys:

@@ -1,6 +1,7 @@
 """A snapshot is always saved encrypted, and a cluster gets only a key that would outlive it."""
 
 import base64
+import contextlib
 import hashlib
 import io
 import json
@@ -152,3 +153,16 @@ def test_finalization_deletes_only_that_clusters_upgrade_snapshots():
     assert set(pending.parent.iterdir()) == {pending, unencrypted, *kept}
     upgrade_snapshots.delete_finalized(Client(HOST), "0123abcd-0", 16)
     assert set(pending.parent.iterdir()) == kept
+
+
+@pytest.mark.parametrize("is_admin", [True, False])
+def test_a_restore_uses_the_running_clusters_keys(cluster, is_admin, tmp_path):
+    cluster.keys, cluster.is_admin = [new_key()], is_admin
+    path = tmp_path / "saved.snap"
+    path.write_bytes(cluster.snapshot(recipient_of(new_key())).body)
+    source = SnapshotSource(str(path))
+    source.cluster = Client(HOST)
+    with (
+        contextlib.nullcontext() if is_admin else pytest.raises(CliError, match="not have its key")
+    ):
+        source.read().state.close()

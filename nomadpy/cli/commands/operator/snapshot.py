@@ -109,6 +109,7 @@ def key(call: Call) -> int:
 def restore(call: Call) -> int:
     """Restore a snapshot."""
     source = source_of(call)
+    source.cluster = call.client
     with source.open() as file:
         contents = source.check(file)
         data = file.read()
