@@ -30,7 +30,8 @@ def target_reminder(message: str, options: Options) -> str:
 
     Servers cannot know the user's flags, so their suggestions never have them.
     """
-    flags = target_flags(options)
+    # An operator has a context of their own.
+    flags = [] if "ask an operator to run" in message else target_flags(options)
     for suggestion in re.findall(r"(?:`|: )nomadpy ([^`\n]+)", message) if flags else ():
         is_targeted = any(word.partition("=")[0] in flags[::2] for word in suggestion.split())
         if not is_targeted and not re.match(_LOCAL_COMMANDS, suggestion):

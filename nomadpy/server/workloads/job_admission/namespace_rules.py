@@ -85,7 +85,7 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
         elif restricted and port < FIRST_UNPRIVILEGED_PORT:
             yield (
                 f"{kind} port {port} {rejected}: {cause}. Use a port of "
-                f"{FIRST_UNPRIVILEGED_PORT} or above, or ask an operator to list it in the namespace's port_config"
+                f"{FIRST_UNPRIVILEGED_PORT} or above, or ask an operator to list it in the namespace's port_config, or with `namespace apply -ports`"
             )
     yield from filter(None, (host_rule_error(namespace, name) for name in host_names(job)))
 
