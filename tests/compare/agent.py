@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.compare.programs import NOMADPY
+from tests.support.safeguards import lifted
 from tests.support.waiting import wait
 
 ADDRESS = "http://127.0.0.1:4646"
@@ -110,6 +111,13 @@ echo "CNI {name} plugin v1.1.1"
 """
 
 
+def like_nomad(program: Sequence[str]) -> str:
+    """Return the configuration that turns off the defaults in which nomadpy is stricter than Nomad."""
+    if list(program) != NOMADPY:
+        return ""
+    return lifted() + 'client {\n  options {\n    "ephemeral_disk.enforce" = "true"\n  }\n}\n'
+
+
 class ApiError(OSError):
     def __init__(self, path: str, status: int, body: str) -> None:
         super().__init__(f"{path}: {status} {body}")
@@ -148,7 +156,7 @@ class Agent:
             wrapper.write_text(_CNI_WRAPPER.format(plugin=plugin, name=plugin.name))
             wrapper.chmod(0o755)
         base = _CONFIG.format(folder=folder, docker=docker, pause=PAUSE_IMAGE)
-        (folder / "base.hcl").write_text(base)
+        (folder / "base.hcl").write_text(base + like_nomad(program))
         (folder / "probe.hcl").write_text(config or "# No settings of its own.\n")
 
     # -- for probes -------------------------------------------------------------------------------

@@ -8,7 +8,15 @@ from collections.abc import Iterator
 import pytest
 
 from nomadpy.demo.client import until
-from tests.support.real_cluster import Json, RealCluster, group, job, real_cluster, shell
+from tests.support.real_cluster import (
+    Json,
+    RealCluster,
+    group,
+    job,
+    real_cluster,
+    shell,
+)
+from tests.support.safeguards import lifted
 from tests.support.web_files import WebFiles, serving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -16,7 +24,7 @@ pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RealCluster]:
-    with real_cluster(servers=1, clients=1) as running:
+    with real_cluster(servers=1, clients=1, client_extra=lifted("artifacts.deny")) as running:
         yield running
 
 

@@ -27,6 +27,7 @@ from tests.support.real_cluster import (
     real_cluster,
     shell,
 )
+from tests.support.safeguards import EXEC, lifted
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.rotating(2)]
 
@@ -39,6 +40,9 @@ COUNT = 'i=0; while true; do i=$((i+1)); echo "line $i"; sleep 0.05; done'
 DEFAULT_CAPS = 0xA80405FB
 CONFIGURATION = """
 client {{
+  options {{
+    "ephemeral_disk.enforce" = "true"
+  }}
   host_volume "data" {{
     path = "{folder}/data"
   }}
@@ -74,7 +78,9 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def cluster(directory: Path) -> Iterator[RealCluster]:
     """One server and one client, with the default exec driver settings except for a lower PID limit."""
     with real_cluster(
-        servers=1, clients=1, client_extra=CONFIGURATION.format(folder=directory)
+        servers=1,
+        clients=1,
+        client_extra=CONFIGURATION.format(folder=directory) + lifted(*EXEC, "logs.read_only"),
     ) as running:
         yield running
 

@@ -28,14 +28,13 @@ from tests.support.real_cluster import (
     real_cluster,
     shell,
 )
+from tests.support.safeguards import lifted
 from tests.support.webhook_receiver import Receiver, receiving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 SERVER = 'server {\n  min_heartbeat_ttl = "2s"\n  heartbeat_grace = "8s"\n}\n'
-CLIENT = (
-    'plugin "mock_driver" {}\nplugin "exec" {\n  config {\n    denied_host_uids = "0"\n  }\n}\n'
-)
+CLIENT = 'plugin "mock_driver" {}\n' + lifted("artifacts.deny")
 HOUR = 3600 * SECOND
 WAIT_S = 120
 SLEEP = "exec sleep 600"

@@ -146,6 +146,7 @@ class WebTask:
         tasks = group(
             task,
             Networks=[{"Mode": mode, "DynamicPorts": [{"Label": "http"}]}],
+            Meta={"nomadpy_public_ports": "http"},
             Services=[{"Name": self.name, "Provider": "nomad", "PortLabel": "http", **service}],
         )
         server.api().put(

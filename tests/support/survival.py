@@ -35,6 +35,7 @@ from tests.support.real_cluster import (
     job,
     shell,
 )
+from tests.support.safeguards import lifted
 
 BRIDGE = f"nps{os.getpid()}"
 LEASES = Path("/var/lib/cni/networks") / BRIDGE
@@ -89,7 +90,12 @@ def host(*, disk_mb: int = 0) -> Iterator[SurvivalSite]:
         )
         # A busy machine must not look like a lost node.
         grace_config = 'server {\n  heartbeat_grace = "120s"\n}\n'
-        options = {"servers": 1, "clients": 1, "client_extra": extra, "server_extra": grace_config}
+        options = {
+            "servers": 1,
+            "clients": 1,
+            "client_extra": extra + lifted("artifacts.deny"),
+            "server_extra": grace_config,
+        }
         cluster = RealCluster(directory / "cluster", docker, **options)
         undo.callback(cluster.remove)
         cluster.prepare()

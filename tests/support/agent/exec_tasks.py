@@ -11,10 +11,13 @@ from nomadpy.agent.drivers.config_schema import decode
 from nomadpy.agent.drivers.exec import ExecDriver, ExecPolicy
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent import plain_tasks
+from tests.support.safeguards import lifted_exec_policy
 
 
 def make_driver(policy: dict[str, Any] | None = None, **kwargs: Any) -> ExecDriver:
-    return ExecDriver(SystemClock(), decode(policy or {}, ExecPolicy), core_mhz=2000, **kwargs)
+    """A driver with only the safeguards in `policy`."""
+    settings = lifted_exec_policy() | (policy or {})
+    return ExecDriver(SystemClock(), decode(settings, ExecPolicy), core_mhz=2000, **kwargs)
 
 
 def make_task(root: Path, script: str, **changes: Any) -> TaskConfig:
