@@ -173,6 +173,7 @@ class Quotas(Kind):
 
 class Namespaces(Kind):
     name, list_path, path = "namespace", "/v1/namespaces", "/v1/namespace"
+    not_copied = ("HistoryStart",)
 
     def rows(self, namespace: str) -> list[Json]:
         return [

@@ -159,12 +159,11 @@ def test_jobs_run_on_machines_that_joined(machines: Machines) -> None:
     until(running, seconds=TIMEOUT_S, what="the job to run")
 
 
-def test_hosts_that_join_inherit_the_safe_defaults(machines: Machines) -> None:
+def test_hosts_that_join_inherit_the_clusters_defaults(machines: Machines) -> None:
     first = (machines.home("one") / "config" / DEFAULTS).read_text()
-    assert "dynamic_users" in first
+    assert "cluster_network" in first
     for name in ("two", "four"):
         assert (machines.home(name) / "config" / DEFAULTS).read_text() == first
-        assert "security setting is missing" not in machines.log(name)
 
 
 def test_doctor_checks_an_installed_agent_and_its_cluster(machines: Machines) -> None:

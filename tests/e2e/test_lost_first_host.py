@@ -66,10 +66,12 @@ def check_admin_proofs(host):
     proof, blocker = proof_path(host.data_dir / "server", "secret"), host.data_dir / "audit"
     before = len(host.api.get("/v1/acl/tokens"))
     proof.touch()
+    saved = blocker.rename(blocker.with_name("saved"))
     blocker.touch()
     with pytest.raises(ApiError, match="audit log"):
         request()
     blocker.unlink()
+    saved.rename(blocker)
     proof.touch()
     assert request()["Type"] == "management"
     with pytest.raises(ApiError, match="Permission denied"):

@@ -129,6 +129,7 @@ client {{
 }}
 """
     with real_cluster(docker, servers=1, clients=2, client_extra=extra) as cluster:
+        cluster.open_dynamic_ports()
         yield cluster
     shutil.rmtree(ADDRESSES, ignore_errors=True)
 

@@ -214,6 +214,10 @@ class RealCluster(LocalCluster):
         """The allocation's shared directory on this machine."""
         return self.daemon(alloc["NodeName"]).folder / "data" / "alloc" / alloc["ID"] / "alloc"
 
+    def open_dynamic_ports(self) -> None:
+        """Let machines outside the cluster reach them."""
+        self.any_api.put("/v1/cluster/settings", {"Set": {"network.dynamic_ports_allow": "all"}})
+
     def stop_job(self, job_id: str, *, seconds: float = 30) -> None:
         """Stop a job and wait until its tasks have exited."""
         self.any_api.delete(f"/v1/job/{job_id}")
