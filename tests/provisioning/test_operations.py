@@ -85,8 +85,8 @@ def test_an_upgrade_steps_down_and_announces_a_restart_until_it_ends(hosts, clus
     damage_after(hosts, "activate h2", damage)
     cluster("upgrade -timeout 100s h2", fails=bool(damage))
     result = "roll_back h2" if damage else "confirm h2"
-    steps = [step.rpartition("/")[2] for step in hosts.steps[-5:]]
-    assert steps == ["transfer-leadership", "silences", "activate h2", result, "silences"]
+    steps = [step.rpartition("/")[2] for step in hosts.steps if not step.endswith("/keys")]
+    assert steps[-5:] == ["transfer-leadership", "silences", "activate h2", result, "silences"]
     assert [
         (row["Subject"], row["Kind"], row["Duration"] / SECOND, row["Comment"] == AGENT_RESTART)
         for row in hosts.silences

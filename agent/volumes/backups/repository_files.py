@@ -14,7 +14,7 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 from nomadpy.agent.volumes.backups.errors import BackupError
-from nomadpy.agent.volumes.backups.restic import ENDPOINT_VARIABLE, OUTAGE_WAIT_S
+from nomadpy.agent.volumes.backups.storage_settings import ENDPOINT_VARIABLE, OUTAGE_WAIT_S
 from nomadpy.backups.s3 import Bucket, directory_of
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE

@@ -34,6 +34,7 @@ from nomadpy.agent.volumes.backups.confine import MOUNTS_VARIABLE
 from nomadpy.agent.volumes.backups.errors import UNDECRYPTABLE, BackupError
 from nomadpy.agent.volumes.backups.fidelity import INEXACT_TAG
 from nomadpy.agent.volumes.backups.replace_files import create_staging
+from nomadpy.agent.volumes.backups.storage_settings import ENDPOINT_VARIABLE, OUTAGE_WAIT_S
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
 from nomadpy.models.nodes.volume_backup import VolumeBackup
@@ -50,9 +51,6 @@ log = logs.get(__name__)
 
 LOCK_WAIT_S = 900.0
 RESTORE_LOCK_WAIT_S = 30.0
-OUTAGE_WAIT_S = 300.0
-ENDPOINT_VARIABLE = "NOMADPY_STORAGE_ENDPOINT"
-"""In a block for the storage relay, the URL of the S3 service behind it."""
 _HAS_KEYS = "repository already contains keys"
 _LOCK_RETRY_S = 5.0
 _READ_ONLY = "NOMADPY_READ_ONLY"

@@ -25,10 +25,9 @@ from msgspec.structs import replace
 
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.restic import (
-    ENDPOINT_VARIABLE,
-    OUTAGE_WAIT_S,
     read_only,
 )
+from nomadpy.agent.volumes.backups.storage_settings import ENDPOINT_VARIABLE, OUTAGE_WAIT_S
 from nomadpy.backups import layout, outages, signed_requests
 from nomadpy.backups.s3 import StorageError
 from nomadpy.backups.signed_requests import DIGEST, NO_SUCH_KEY, only

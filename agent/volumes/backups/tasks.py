@@ -17,8 +17,9 @@ from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.backups import replace_files
 from nomadpy.agent.volumes.backups.errors import BackupError
-from nomadpy.agent.volumes.backups.restic import OUTAGE_WAIT_S, Lock, Repository, restic_version
+from nomadpy.agent.volumes.backups.restic import Lock, Repository, restic_version
 from nomadpy.agent.volumes.backups.retention import expire
+from nomadpy.agent.volumes.backups.storage_settings import OUTAGE_WAIT_S
 from nomadpy.agent.volumes.conflicts.guard import VolumeGuard
 from nomadpy.agent.volumes.host_volumes import HostVolumes, VolumeInUseError, VolumeUnavailableError
 from nomadpy.config.integrations.restic import VolumeBackupsBlock

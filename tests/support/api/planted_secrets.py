@@ -10,7 +10,7 @@ import re
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -19,6 +19,7 @@ import msgspec
 
 from nomadpy.api_client.roles import ROLE_POLICIES
 from nomadpy.backups.encryption import new_key
+from nomadpy.demo.leftovers import end_processes_of
 from nomadpy.models import calls
 from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.pki.certificate_authority import create_ca
@@ -462,7 +463,11 @@ async def _send_heartbeats(site: Site, node: Node) -> None:
 @asynccontextmanager
 async def planted_cluster(directory: Path, s3: S3Server) -> AsyncIterator[Site]:
     """The job "near" runs on the real client. The job "far" is placed on a node that exists only in the state."""
-    async with cluster(directory, _CLIENT) as running, asyncio.TaskGroup() as tasks:
+    async with AsyncExitStack() as stack:
+        # The proxy outlives its agent.
+        stack.callback(end_processes_of, directory)
+        running = await stack.enter_async_context(cluster(directory, _CLIENT))
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
         site, entropy, client = Site(running, directory), SystemEntropy(), running.client
         for name, rules in _POLICIES.items():
             await site.put(f"/v1/acl/policy/{name}", {"Name": name, "Rules": rules})
