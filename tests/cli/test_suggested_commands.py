@@ -24,7 +24,6 @@ REVIEWED = {
     ("cli/commands/variable_items.py", "var purge"),
     ("cli/commands/acl/policy.py", "acl role update"),
     ("provisioning/local/init_steps.py", "volume recover"),
-    ("stacks/building/private_values.py", "job stop"),
     ("stacks/building/project.py", "job stop"),
     ("cli/commands/up.py", "volume delete"),
     ("stacks/operations/removal.py", "job stop"),

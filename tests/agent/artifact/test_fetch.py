@@ -25,6 +25,7 @@ from nomadpy.runtime.clock import SystemClock
 from tests.support.web_files import WebFiles, serving
 
 pytestmark = pytest.mark.real_time
+ON_LOOPBACK = {"denied": ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254/128")}
 
 
 class Sandbox:
@@ -45,7 +46,9 @@ class Sandbox:
         )
 
     async def fetch(self, path: str, limits: dict | None = None, **fields) -> None:
-        fetcher = Fetcher(ArtifactSettings(**(limits or {})), SystemClock(), self.root / "cache")
+        fetcher = Fetcher(
+            ArtifactSettings(**ON_LOOPBACK | (limits or {})), SystemClock(), self.root / "cache"
+        )
         text = path if path.startswith(("http:", "git:", "s3:", "/")) else f"{self.web.base}/{path}"
         work = self.root / "1/work"
         work.mkdir(mode=0o700)
@@ -266,7 +269,7 @@ async def test_a_repository_is_fetched_at_the_commit_that_the_job_names(sandbox:
 
 async def test_many_allocations_that_start_together_fetch_once(sandbox: Sandbox) -> None:
     sandbox.web.files["/x"] = b"content"
-    fetcher = Fetcher(ArtifactSettings(), SystemClock(), sandbox.root / "cache")
+    fetcher = Fetcher(ArtifactSettings(**ON_LOOPBACK), SystemClock(), sandbox.root / "cache")
     text = f"{sandbox.web.base}/x?checksum={hashlib.sha256(b'content').hexdigest()}"
 
     async def download(number: int) -> None:

@@ -21,5 +21,5 @@ async def test_the_path_of_the_key_reaches_ssh_as_one_word(tmp_path, monkeypatch
     task.mkdir()
     source = parse("git::ssh://git@127.0.0.1/repository", {"sshkey": "a2V5"})
     with pytest.raises(ArtifactError, match=r"Unknown host key\. fatal: "):
-        await git.fetch(source, task / "checkout", ArtifactSettings())
+        await git.fetch(source, task / "checkout", ArtifactSettings(denied=()))
     assert str(task / "ssh-key") in (tmp_path / "ssh.arguments").read_text().splitlines()

@@ -48,6 +48,7 @@ def stderr_of(monkeypatch, capsys):
 def test_a_database_that_can_lose_commits_is_reported(settings, expected, monkeypatch, capsys):
     monkeypatch.setattr(lifecycle.lifecycle, "start", lambda *_: None)
     monkeypatch.setattr(lifecycle, "show_status", lambda *_: None)
+    monkeypatch.setenv("NOMADPY_BACKUP_PASSPHRASE", "p")
     database = Database(name="db", namespace="default", id="db-1", members=3, **settings)
     with fake_agent({}, monkeypatch) as agent:
         client = Client(Settings(address=agent.address))

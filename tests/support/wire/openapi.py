@@ -349,8 +349,8 @@ def _success_response(reply: str, known: dict[str, type[msgspec.Struct]]) -> Sch
         return {"description": "Done"}
     if reply == "file":
         return {"description": "The file", "content": {_CONTENT["bytes"]: {"schema": _FILE}}}
-    if reply in _CONTENT:
-        return {"description": "The data", "content": {_CONTENT[reply]: {}}}
+    if (kinds := reply.split("|"))[0] in _CONTENT:
+        return {"description": "The data", "content": {_CONTENT[kind]: {} for kind in kinds}}
     return {"description": "The answer", "content": {JSON: {"schema": schema_of(reply, known)}}}
 
 

@@ -83,12 +83,12 @@ async def test_each_line_is_logged_once_across_agent_restarts(
 ) -> None:
     script = "i=0; while [ $i -lt 200 ]; do echo line $i; i=$((i+1)); sleep 0.01; done"
     task = make_task(tmp_path, script, more={"logging": logging, "tty": tty})
-    driver = make_driver(docker_host)
+    driver = make_driver(docker_host, allow_log_drivers=["*"])
     handle = (await driver.start(task)).handle
     for lines in (20, 60):
         await until(lambda lines=lines: log_text(tmp_path).count("\n") > lines)
         await driver.close()
-        driver = make_driver(docker_host)
+        driver = make_driver(docker_host, allow_log_drivers=["*"])
         await driver.recover(handle, task)
     assert (await driver.wait(task.id)).successful
     assert log_text(tmp_path).replace("\r", "") == "".join(f"line {i}\n" for i in range(200))
@@ -177,7 +177,7 @@ async def test_image_health_checks_are_followed_across_an_agent_restart(
 async def test_a_seccomp_profile_is_read_from_a_file_of_the_task(
     docker_host: str, tmp_path: Path
 ) -> None:
-    driver = make_driver(docker_host)
+    driver = make_driver(docker_host, allow_security_opts=["seccomp=*"])
     profile = tmp_path / "web/local/profile.json"
 
     def task(option: str) -> TaskConfig:

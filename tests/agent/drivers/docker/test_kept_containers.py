@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from nomadpy.agent.drivers.base import DriverError, TaskHandle, TaskNotFoundError
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 from nomadpy.agent.drivers.docker.files import kept_containers
-from nomadpy.agent.drivers.docker.policy import VolumesPolicy
+from nomadpy.agent.drivers.docker.policy import AllowedModes, VolumesPolicy
 from tests.support.agent.container_tasks import log_text, make_driver, make_task
 from tests.support.docker_daemon import IMAGE
 
@@ -26,7 +26,9 @@ def docker_host(private_docker):
 
 @pytest.fixture
 def driver(docker_host):
-    return make_driver(docker_host, volumes=VolumesPolicy(enabled=True))
+    return make_driver(
+        docker_host, volumes=VolumesPolicy(enabled=True), allowed_modes=AllowedModes(network=["*"])
+    )
 
 
 async def inventory(docker_host):
