@@ -145,6 +145,7 @@ def test_either_layer_alone_closes_a_metadata_service_to_tasks_without_a_grant(h
     metadata = Metadata(("10.77.0.2/32", "fd77::2/128"), ("10.77.2.2/32", "fd77:2::2/128"))
     assert host.kernel.load(rules()._replace(metadata=metadata)) == ""
     run(*damage.split())
+    run("nft", "-f", "-", stdin=NAT)
     check(host, expected)
 
 

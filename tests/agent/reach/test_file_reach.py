@@ -98,6 +98,7 @@ async def fetch(host: Path, web, text: str, settings, **fields) -> Path:
     if settings == SAFE:
         chosen = agent_config(hardened(), "127.0.0.1:4646", []).artifacts
     else:
+        settings = {"denied": ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254/128")} | settings
         chosen = ArtifactSettings(**settings, private=PrivatePaths(secrets=(f"{host}/agent",)))
     written = msgspec.json.encode(TaskArtifact(getter_source=text, **fields)).decode()
     written = written.replace("PORT", web.base.rpartition(":")[2]).replace("HOST", str(host))
