@@ -9,7 +9,7 @@ from graphlib import TopologicalSorter
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.variables import read_variable
 from nomadpy.api_client.settings import format_command
@@ -24,6 +24,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.stacks.history import Release
 from nomadpy.models.stacks.verdict import describe_health
+from nomadpy.models.user_secrets import placeholders
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.history import History
@@ -54,6 +55,10 @@ def plan_rollback(
     if lock:
         lock.acquire(state.namespace, state.name)
         state, known = require_history(client, name)
+    if placeholders(state.jobs):
+        # Versions that differ only in hidden values would look the same.
+        message = f'Permission denied: this needs submit-job in namespace "{state.namespace}"'
+        raise ApiError(403, message, "rolling back")
     if number is None:
         target, description = known.rollback_target(), "earlier good release"
     else:

@@ -80,4 +80,6 @@ async def test_a_failed_deployment_does_not_roll_back_to_two_writers(monkeypatch
         deployment = Deployment(
             namespace="default", job_id="web", job_version=1, job_create_index=stable.create_index
         )
-        assert CORRUPTS in str(rollback.rollback(world.state, deployment, "Failed"))
+        assert CORRUPTS in str(
+            rollback.rollback(world.state, deployment, "Failed", lambda *_: None)
+        )
