@@ -93,7 +93,7 @@ def host(*, disk_mb: int = 0) -> Iterator[SurvivalSite]:
         options = {
             "servers": 1,
             "clients": 1,
-            "client_extra": extra + lifted("artifacts.deny"),
+            "client_extra": extra + lifted("artifacts.deny", "network.confine"),
             "server_extra": grace_config,
         }
         cluster = RealCluster(directory / "cluster", docker, **options)

@@ -57,8 +57,8 @@ def plan_rollback(
         state, known = require_history(client, name)
     if placeholders(state.jobs):
         # Versions that differ only in hidden values would look the same.
-        message = f'Permission denied: this needs submit-job in namespace "{state.namespace}"'
-        raise ApiError(403, message, "rolling back")
+        advice = f'The token needs submit-job in namespace "{state.namespace}".'
+        raise ApiError(403, "Permission denied", "rolling back", advice)
     if number is None:
         target, description = known.rollback_target(), "earlier good release"
     else:

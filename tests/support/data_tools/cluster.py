@@ -63,7 +63,9 @@ def cluster(directory, nomad):
             lambda: any(node["Drivers"]["docker"]["Healthy"] for node in admin("GET", "/v1/nodes")),
             "a node with Docker",
         )
-        admin("PUT", "/v1/namespace", {"Name": "data"})
+        # The tools listen on loopback, and their recordings are of jobs in the host's network.
+        modes = {"EnabledNetworkModes": ["host", "bridge", "none"]}
+        admin("PUT", "/v1/namespace", {"Name": "data", "Capabilities": modes})
         source = MANUAL["dagster.hcl"].replace("/mnt/", f"{VOLUMES}/")
         job = admin("PUT", "/v1/jobs/parse", {"JobHCL": source})
         admin("PUT", "/v1/jobs?namespace=data", {"Job": job})

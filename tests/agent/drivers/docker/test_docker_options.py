@@ -197,7 +197,7 @@ async def test_a_seccomp_profile_is_read_from_a_file_of_the_task(
             await driver.start(task(option))
     await driver.close()
     profile.write_text(text)
-    driver = make_driver(docker_host, allow_privileged=True)
+    driver = make_driver(docker_host, allow_privileged=True, allow_security_opts=["*"])
     rejected = task("/local/profile.json")
     await driver.start(rejected)
     assert not (await driver.wait(rejected.id)).successful
