@@ -18,7 +18,6 @@ from nomadpy.acl.compiled import glob_matches
 from nomadpy.acl.principal import Principal
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import token_of
 from nomadpy.models.gotime import from_ns
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
@@ -29,15 +28,14 @@ log = logs.get(__name__)
 
 Stage = Literal["OperationReceived", "OperationComplete"]
 Answer = web.StreamResponse | Reply
+Caller = tuple[str, str]
+"""A request's token and namespace."""
 
 IDENTIFY_S = 1.0
 """Without servers, a token cannot be looked up, and the agent's own routes must still respond."""
 _SECRET_READS = re.compile(
     r"/v1/(var/|acl/token/(?!self)|client/fs/(cat|readat|stream)/|operator/(snapshot|keyring))|.*/(exec|action|recovery[^/]*)$"
 )
-
-AUDITED_CALLER: web.RequestKey[tuple[str, str]] = web.RequestKey("audited_caller")
-"""The token and namespace of a request that does not carry them in Nomad's way."""
 
 
 class Sink(Protocol):
@@ -100,11 +98,10 @@ class AuditLog:
             self._all_reads
             or request.method not in ("GET", "HEAD")
             or _SECRET_READS.match(request.path) is not None
-            or (isinstance(request, web.Request) and AUDITED_CALLER in request)
         )
 
     async def around(
-        self, request: Request, peer: object, serve: Callable[[], Awaitable[Answer]]
+        self, request: Request, peer: object, caller: Caller, serve: Callable[[], Awaitable[Answer]]
     ) -> Answer:
         """Serve a request between its two events. peer: the socket's peer name."""
         endpoint, operation = request.rel_url.raw_path, request.method
@@ -112,7 +109,7 @@ class AuditLog:
         selected = [stage for stage in stages if not self._is_excluded(endpoint, stage, operation)]
         if not selected:
             return await serve()
-        event = await self._event(request, peer)
+        event = await self._event(request, peer, caller)
         if stages[0] in selected and not self._write(event, stages[0]):
             return _failed("the request was not processed")
         reply = await serve()
@@ -125,11 +122,8 @@ class AuditLog:
     def _is_excluded(self, endpoint: str, stage: Stage, operation: str) -> bool:
         return any(rule.matches(endpoint, stage, operation) for rule in self._filters)
 
-    async def _event(self, request: Request, peer: object) -> dict[str, Any]:
+    async def _event(self, request: Request, peer: object, caller: Caller) -> dict[str, Any]:
         identity = self._entropy.uuid()
-        caller = token_of(request), request.query.get("namespace") or "default"
-        if isinstance(request, web.Request):
-            caller = request.get(AUDITED_CALLER, caller)
         token, namespace = caller
         return {
             "id": identity,

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
+from nomadpy.api.audit import Answer, Caller
 from nomadpy.api.context import AnyRoute, Api, Handler, Route, StreamRoute
 from nomadpy.api.cross_site import is_allowed_origin, pages_may_use, refuse_foreign_pages
 from nomadpy.api.errors import error_response, text_response
@@ -24,7 +25,7 @@ from nomadpy.api.listener.request_parser import (
 )
 from nomadpy.api.messages import Reply, Request, to_aiohttp
 from nomadpy.api.multipart import is_form
-from nomadpy.api.request import IDEMPOTENCY
+from nomadpy.api.request import IDEMPOTENCY, token_of
 from nomadpy.api.response import compressed
 from nomadpy.api.routing import Found, Router
 from nomadpy.runtime import logs
@@ -146,22 +147,36 @@ class Entry:
 
     async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
         """Serve a request that aiohttp has read."""
-        audit = self.api.audit
-        if audit is None or not audit.covers(request):
+        if not self.is_audited(request):
             return await self._serve(request)
-        peer = request.transport.get_extra_info("peername") if request.transport else None
-        answer = await audit.around(request, peer, lambda: self._serve(request))
+        answer = await self._audited(request, request.transport, lambda: self._serve(request))
         return to_aiohttp(answer) if isinstance(answer, Reply) else answer
 
     def from_connection(
         self, request: HeadRequest, handler: Handler, transport: asyncio.BaseTransport
     ) -> Awaitable[Any]:
         """Return the reply to a request from the fast path."""
-        audit = self.api.audit
-        if audit is None or not audit.covers(request):
+        if not self.is_audited(request):
             return self.answer(request, handler)
-        peer = transport.get_extra_info("peername")
-        return audit.around(request, peer, lambda: self.answer(request, handler))
+        return self._audited(request, transport, lambda: self.answer(request, handler))
+
+    def is_audited(self, request: Request) -> bool:
+        """Whether a request goes to the audit log."""
+        return self.api.audit is not None and self.api.audit.covers(request)
+
+    async def caller_of(self, request: Request) -> Caller:
+        """Return a request's token and namespace, for the audit log."""
+        return token_of(request), request.query.get("namespace") or "default"
+
+    async def _audited(
+        self,
+        request: Request,
+        transport: asyncio.BaseTransport | None,
+        serve: Callable[[], Awaitable[Answer]],
+    ) -> Answer:
+        assert self.api.audit is not None
+        peer = transport.get_extra_info("peername") if transport else None
+        return await self.api.audit.around(request, peer, await self.caller_of(request), serve)
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
         if request.method == "OPTIONS" and (

@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web, web_protocol
 from aiohttp.http_parser import HttpRequestParserPy
 
-from nomadpy.api.audit import AUDITED_CALLER
+from nomadpy.api.audit import Caller
 from nomadpy.api.context import Api, ApiConfig, Route
 from nomadpy.api.dispatch import ENTRY_KEY, Entry
 from nomadpy.api.listener.server import ApiServer
@@ -73,11 +73,14 @@ class _VaultEntry(Entry):
         self._identify = identify
         self._limit = ClientLimit(burst=_BURST, per_s=_REQUESTS_PER_S, what="Vault requests")
 
-    async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
-        if self.api.audit is not None and self._routes.accepts(_token_of(request)):
+    def is_audited(self, request: Request) -> bool:  # noqa: ARG002
+        return self.api.audit is not None
+
+    async def caller_of(self, request: Request) -> Caller:
+        if self._routes.accepts(_token_of(request)):
             with contextlib.suppress(NomadError):
-                request[AUDITED_CALLER] = await self._identify()
-        return await super().from_aiohttp(request)
+                return await self._identify()
+        return await super().caller_of(request)
 
     def error_response(self, error: NomadError) -> Reply:
         message = error.message

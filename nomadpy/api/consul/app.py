@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from aiohttp import web
 
-from nomadpy.api.audit import AUDITED_CALLER
+from nomadpy.api.audit import Caller
 from nomadpy.api.consul import agent, catalog, kv, sessions, status, txn
 from nomadpy.api.consul.browsers import reject_web_pages
 from nomadpy.api.consul.call import Call, ConsulRoute
@@ -61,14 +61,16 @@ class _ConsulEntry(Entry):
         super().__init__(api, routes)
         self._consul = api
 
-    async def from_aiohttp(self, request: web.Request) -> web.StreamResponse:
-        audit = self.api.audit
-        if audit is not None and (audit.covers(request) or request.path.startswith("/v1/kv/")):
-            # The route identifies the caller again, and reports the error.
-            with contextlib.suppress(NomadError):
-                identity = await identify(self._consul, request)
-                request[AUDITED_CALLER] = identity.token, identity.namespace
-        return await super().from_aiohttp(request)
+    def is_audited(self, request: Request) -> bool:
+        is_secret = self.api.audit is not None and request.path.startswith("/v1/kv/")
+        return is_secret or super().is_audited(request)
+
+    async def caller_of(self, request: Request) -> Caller:
+        # The route identifies the caller again, and reports the error.
+        with contextlib.suppress(NomadError):
+            identity = await identify(self._consul, request)
+            return identity.token, identity.namespace
+        return await super().caller_of(request)
 
     async def admit(self, request: Request) -> Api:  # noqa: ARG002
         return self.api

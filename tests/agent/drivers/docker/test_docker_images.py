@@ -68,7 +68,7 @@ async def test_only_latest_is_pulled_at_every_start(
 async def test_an_image_is_loaded_only_from_a_regular_file_of_the_allocation(
     docker_host: str, tmp_path: Path, images: Registry
 ) -> None:
-    driver = make_driver(docker_host)
+    driver = make_driver(docker_host, allow_image_load=True)
     root, name = tmp_path / "allocation", images.push("packed", "1.0", says="packed\n")
     await run_image(driver, root, name)
     with contextlib.closing(docker.APIClient(docker_host)) as client:
