@@ -132,8 +132,10 @@ class PerimeterGuard:
 
     async def open_networks(self, alloc_id: str) -> None:
         """Undo `close_networks`, and end the allocation's grant before its address is reused."""
-        networks, metadata = dict(self._state.networks), dict(self._state.metadata)
-        had_networks, had_grant = networks.pop(alloc_id, None), metadata.pop(alloc_id, None)
+        networks = dict(self._state.networks)
+        had_networks = networks.pop(alloc_id, None)
+        metadata = dict(self._state.metadata)
+        had_grant = metadata.pop(alloc_id, None)
         if had_networks or had_grant:
             self._state = replace(self._state, networks=networks, metadata=metadata)
             await self.apply()

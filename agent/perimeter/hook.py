@@ -1,4 +1,4 @@
-"""Hold back an allocation's tasks until its private ports are closed to machines outside the cluster, and cloud metadata to them."""
+"""Hold back an allocation's tasks until outsiders cannot reach its private ports, and its tasks cannot reach cloud metadata."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ def apply_record(state: Snapshot, record: AccessRecord, now_ns: int) -> Ended:
 
 
 def _limited(token: Token, rights: TokenRights) -> Token:
-    """Return the token with only the rights that it had both then and later."""
+    """Return the token with only the permissions that it had both then and later."""
     if rights.is_management:
         return token
     if token.type == "management":

@@ -86,7 +86,7 @@ def _volume_rights(
     *,
     is_server: bool,
 ) -> tuple[Right, Right]:
-    """Return the rights to the volume's own repositories, and to those from before 0.6, which a namespace's volumes share."""
+    """Return the node's permissions for the volume's own repositories, and to those from before 0.6, which a namespace's volumes share."""
     own = shared = Right.NONE
     if ticket is not None:
         own = shared = Right.WRITE if ticket.may_delete else Right.LIST

@@ -73,7 +73,7 @@ class Perimeters:
             servers = (server.rpc for server in services.members.configuration)
             hosts = {address.rpartition(":")[0].strip("[]") for address in servers}
             trusted += (*self._node_blocks(snapshot), *_blocks(hosts))
-        # Without None, the node asks about each new allocation.
+        # Any value but None makes the node request the closed ports of each new allocation.
         allowed = (
             () if access.closes_by_default(_task_address(snapshot, node_id)) else access.allowed
         )
