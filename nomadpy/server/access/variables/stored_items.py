@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable, Mapping
 
 from nomadpy.pki.keyring import Keyring
-from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.errors import NotFoundError
 from nomadpy.state.reads import Reads
 
 
@@ -22,13 +22,5 @@ def stored_items(reads: Reads, keyring: Keyring, namespace: str, path: str) -> M
 
 
 def variable_reader(reads: Reads, keyring: Keyring) -> Callable[[str, str], Mapping[str, str]]:
-    """Return `stored_items` as a function of a namespace and a path. A variable that cannot be decrypted has no items."""
-
-    @functools.cache
-    def read(namespace: str, path: str) -> Mapping[str, str]:
-        try:
-            return stored_items(reads, keyring, namespace, path)
-        except NomadError:
-            return {}
-
-    return read
+    """Return `stored_items` as a cached function of a namespace and a path."""
+    return functools.cache(functools.partial(stored_items, reads, keyring))

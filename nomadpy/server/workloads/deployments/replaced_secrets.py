@@ -19,9 +19,10 @@ from typing import NamedTuple
 from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.models.jobs.job import Job, all_services
 from nomadpy.models.jobs.task import Task
+from nomadpy.runtime.errors import NomadError
 
 ReadVariable = Callable[[str, str], Mapping[str, str]]
-"""Returns the items of the variable with a namespace and a path, or none if it cannot be read."""
+"""Returns the items of the variable with a namespace and a path, or none if it does not exist. Raises NomadError."""
 
 _WORDS = r"(?:pass(?:word|wd|phrase)?|pwd|secret|token|(?:(?<=[_.-])|api)key|credential|salt)s?"
 _SECRET_NAME = re.compile(rf"(?:{_WORDS}|^keys?)(?![a-z])", re.IGNORECASE)
@@ -63,6 +64,8 @@ def revert_obstacle(earlier: Job, current: Job, read_variable: ReadVariable) -> 
         old, new = list(_texts(earlier, read_variable)), list(_texts(current, read_variable))
     except _MissingVariableError:
         return ""
+    except NomadError:
+        return "its secrets cannot be decrypted, so that might bring back a replaced one"
     kept = {secret for text in new for secret in (text.value, *_secrets(text))}
     labels = {text.label for text in old if not kept.issuperset(_secrets(text))}
     if not labels:

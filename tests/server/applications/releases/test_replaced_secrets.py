@@ -1,9 +1,13 @@
 """No automatic revert brings back a secret that a user has replaced."""
 
+from unittest import mock
+
 import pytest
 
 from nomadpy.models import calls
 from nomadpy.rpc.methods import variables
+from nomadpy.runtime.errors import NomadError
+from nomadpy.server.access.variables import stored_items
 from tests.support.server.release_world import service, stack
 
 KEY = "-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----"
@@ -98,3 +102,12 @@ async def test_a_later_release_does_not_fall_back_past_the_replacement():
         assert release.notes == (
             '"site" was not reverted, because that would bring back the replaced secret in KEY.',
         )
+
+
+async def test_a_secret_that_cannot_be_compared_counts_as_replaced():
+    async with stack() as app:
+        await app.up(await version(app, 1, supplied("KEY"), "leaked"))
+        with mock.patch.object(stored_items, "stored_items", side_effect=NomadError("no key")):
+            release = await app.up(await version(app, 2, supplied("KEY"), "fresh", fails=True))
+        assert app.running() == []
+        assert "cannot be decrypted" in " ".join(release.notes)
