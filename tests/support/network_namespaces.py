@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from nomadpy.faults.network_isolation import own_network
+from nomadpy.runtime import libc
 
 
 def ip(*words: str) -> str:
@@ -23,6 +24,17 @@ def own_host() -> Iterator[None]:
         ip("address", "add", "192.168.77.2/24", "dev", "eth0")
         ip("route", "add", "default", "dev", "eth0")
         yield
+
+
+@contextlib.contextmanager
+def entered(path: Path) -> Iterator[None]:
+    """Move this thread into a network namespace for a while."""
+    with open("/proc/thread-self/ns/net") as before, open(path) as target:
+        libc.setns(target.fileno(), libc.CLONE_NEWNET)
+        try:
+            yield
+        finally:
+            libc.setns(before.fileno(), libc.CLONE_NEWNET)
 
 
 class Neighbor:

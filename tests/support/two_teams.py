@@ -32,7 +32,8 @@ class App:
 
     @property
     def on_host(self):
-        return self.mode in ("", "host") or self.task_mode == "host"
+        """A group of team `b` gets its own network unless it names another."""
+        return "host" in (self.mode, self.task_mode) or (self.mode, self.team) == ("", "a")
 
     @property
     def proxy_port(self):

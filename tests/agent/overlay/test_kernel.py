@@ -16,8 +16,7 @@ from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, Member
 from nomadpy.doctor.connectivity import check_routes
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint, NodeSubnet
 from nomadpy.provisioning.host.survey import survey
-from nomadpy.runtime import libc
-from tests.support.network_namespaces import Neighbor, ip, own_network
+from tests.support.network_namespaces import Neighbor, entered, ip, own_network
 
 pytestmark = [
     pytest.mark.real_time,
@@ -34,16 +33,6 @@ ROWS = [
     for n in range(3)
 ]
 MEMBERS = [Member(config=CONFIG, subnet=row.subnet, tunnels=(VXLAN,), mtu=1450) for row in ROWS]
-
-
-@contextlib.contextmanager
-def entered(path):
-    with open("/proc/thread-self/ns/net") as before, open(path) as target:
-        libc.setns(target.fileno(), libc.CLONE_NEWNET)
-        try:
-            yield
-        finally:
-            libc.setns(before.fileno(), libc.CLONE_NEWNET)
 
 
 def join(directory, number, member=None):

@@ -40,12 +40,12 @@ from nomadpy.models.allocations.attach import COPY_IN, COPY_OUT
 from nomadpy.models.jobs.preview import preview_name
 from nomadpy.pki import join_token
 from nomadpy.pki.requests import Names, signing_request
-from nomadpy.runtime import libc
 from tests.server.cluster.trust.test_joining import KEY
 from tests.support import two_teams
 from tests.support.compose_site import App, Site, service
 from tests.support.docker_daemon import IMAGE, PrivateDocker, import_image
 from tests.support.lan_hosts import lan
+from tests.support.network_namespaces import entered
 from tests.support.podman_service import private_podman
 from tests.support.real_cluster import SECOND, contained, group, job, on_node, shell
 from tests.support.run_jobs import digest_of
@@ -63,16 +63,6 @@ ECHO = (
 )
 
 
-@contextlib.contextmanager
-def entered(host):
-    with open("/proc/thread-self/ns/net") as home, host.namespace.open() as target:
-        libc.setns(target.fileno(), libc.CLONE_NEWNET)
-        try:
-            yield
-        finally:
-            libc.setns(home.fileno(), libc.CLONE_NEWNET)
-
-
 @pytest.fixture(scope="module")
 def cluster():
     with lan() as add_host, contextlib.ExitStack() as stack:
@@ -84,7 +74,7 @@ def cluster():
             host.ip(f"address add {ipv6_of(host)}/64 dev eth0 nodad")
         docker = PrivateDocker()
         stack.callback(docker.remove)
-        with entered(first):
+        with entered(first.namespace):
             docker.start()
             podman = stack.enter_context(private_podman())
         import_image(docker.socket)
@@ -182,7 +172,7 @@ def paths(caller, target, allocs, apps):
         yield "direct", alloc["NetworkStatus"]["Address"], 9000 + target.number
     for port in alloc["AllocatedResources"]["Shared"]["Ports"] or ():
         yield "node_port", port["HostIP"], port["Value"]
-    bridged = caller.mode == "bridge" and not caller.on_host
+    bridged = caller.mode != "none" and not caller.on_host
     proxy = gateway_of(allocs[caller.name]) if bridged else "127.0.0.1"
     if target in two_teams.upstreams_of(caller, apps):
         yield "upstream", "127.0.0.1", target.proxy_port
@@ -511,7 +501,7 @@ def has_restarted(cluster, alloc):
 
 def answering(cluster, caller, host):
     """Return the TCP ports, of all that a host's kernel listens on or maps, that accept a connection at any of its addresses."""
-    with entered(host):
+    with entered(host.namespace):
         sockets, rules, links = (
             subprocess.check_output(command.split(), text=True)
             for command in ("ss -Htln", "iptables-save -t nat", "ip -o address show scope global")
@@ -1300,7 +1290,7 @@ def test_warm_workers_cannot_aim_their_node_at_a_program_on_the_host(cluster, te
     """Team `b` may not use the host's network, on whose loopback address the program listens."""
     own = teams["b"]["deployer"]
     with contextlib.ExitStack() as stack:
-        with entered(cluster.hosts[0]):
+        with entered(cluster.hosts[0].namespace):
             program = stack.enter_context(recording_server("127.0.0.1"))
         port = {"Label": "worker", "Value": program.port}
         claiming = {"CPU": 20, "MemoryMB": 32, "Networks": [{"ReservedPorts": [port]}]}
