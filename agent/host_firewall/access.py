@@ -22,12 +22,14 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """bridges: the agent's own. ports: what tasks may reach on the node.
 
     published: the ports that serve other hosts. Only the operator opens those; `doctor` reports them.
+    tunneled: the range of ports that other nodes reach through the tunnels, as in "20000-32000", or "".
     """
 
     bridges: tuple[str, ...] = ()
     docker_bridges: tuple[str, ...] = ()
     ports: frozenset[Port] = frozenset()
     published: frozenset[Port] = frozenset()
+    tunneled: str = ""
 
     def numbers(self, protocol: str) -> list[str]:
         """Return the sorted port numbers of one protocol."""

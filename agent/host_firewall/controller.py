@@ -95,11 +95,13 @@ class HostFirewall:
             ports.update(itertools.product(("tcp", "udp"), _dynamic_ports(alloc)))
         if table.partial and self._access:
             ports |= self._access.ports
+        member = self._membership.member
         access = Access(
             bridges=self._bridges,
             docker_bridges=self._docker_bridges.blocking(),
             ports=frozenset(ports),
             published=frozenset(published),
+            tunneled=member.host_ports.ports if member and member.host_ports else "",
         )
         if access != self._access:
             self._access = access
@@ -119,6 +121,7 @@ class HostFirewall:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._watch(), name="host-firewall-events")
+                tasks.create_task(self._follow_membership(), name="host-firewall-membership")
                 while True:
                     await asyncio.sleep(SETTLE_S)
                     was_changed = self._stale.is_set()
@@ -158,6 +161,13 @@ class HostFirewall:
                 if listener.address in public
             },
         )
+
+    async def _follow_membership(self) -> None:
+        while True:
+            upcoming = self._membership.changes.upcoming
+            if self._proxy is not None:
+                await self.allow(*self._proxy)
+            await upcoming.wait()
 
     async def _watch(self) -> None:
         try:

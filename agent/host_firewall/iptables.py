@@ -71,6 +71,12 @@ def exceptions(table: FilterTable, access: Access) -> dict[str, list[str]]:
             ]
     if BRIDGE in access.bridges and not table.name.startswith("ip6"):
         matches += [f"-i {name} -p icmp --icmp-type echo-request" for name in (WIREGUARD, VXLAN)]
+        matches += [
+            f"-i {name} -p {protocol} --dport {access.tunneled.replace('-', ':')}"
+            for name in (WIREGUARD, VXLAN)
+            for protocol in ("tcp", "udp")
+            if access.tunneled
+        ]
     return {"input": matches}
 
 

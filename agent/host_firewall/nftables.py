@@ -116,6 +116,10 @@ def exceptions(table: FilterTable, access: Access) -> dict[str, list[str]]:
     if BRIDGE in access.bridges and not table.name.startswith("ip6 "):
         incoming.append(f"iifname {TUNNEL_INTERFACES} icmp type echo-request accept")
         forwarded.append(f'iifname {TUNNEL_INTERFACES} oifname "{BRIDGE}" accept')
+        if access.tunneled:
+            ports = f"meta l4proto {{ tcp, udp }} th dport {access.tunneled}"
+            incoming.append(f"iifname {TUNNEL_INTERFACES} {ports} accept")
+            forwarded.append(f"iifname {TUNNEL_INTERFACES} ct status dnat accept")
     return {"input": incoming, "forward": forwarded}
 
 

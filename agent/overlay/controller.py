@@ -13,13 +13,27 @@ from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.agent.overlay import host, keys, plan
 from nomadpy.agent.overlay.host import OverlayError
 from nomadpy.agent.overlay.kernel import Kernel
-from nomadpy.agent.overlay.membership import STATE_DIR_NAME, VXLAN, WIREGUARD, Member, Membership
+from nomadpy.agent.overlay.membership import (
+    STATE_DIR_NAME,
+    VXLAN,
+    WIREGUARD,
+    HostPorts,
+    Member,
+    Membership,
+)
 from nomadpy.agent.overlay.peers import JOURNAL, Change, Journal, PeerTable
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.config.cluster_network import ClientNetworkBlock
 from nomadpy.models.calls import NetworkChanges, NetworkChangesRequest, SubnetClaimRequest
 from nomadpy.models.envelope import QueryOptions, longest_wait_s
-from nomadpy.models.network.overlay import BACKEND_ATTRIBUTE, NO_TUNNEL, PROBLEM_ATTRIBUTE, Endpoint
+from nomadpy.models.network.addresses import is_public
+from nomadpy.models.network.overlay import (
+    BACKEND_ATTRIBUTE,
+    NO_TUNNEL,
+    PROBLEM_ATTRIBUTE,
+    TUNNELED_PORTS_ATTRIBUTE,
+    Endpoint,
+)
 from nomadpy.models.nodes.dependencies import NETWORKS
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import overlay
@@ -62,6 +76,7 @@ class Overlay:
         proof: Callable[[], NodeProof],
         node_address: Callable[[], str],
         publish: Callable[[dict[str, str]], None],
+        dynamic_ports: range,
     ) -> None:
         """publish: replaces the node attributes that describe the cluster network."""
         self._settings = settings
@@ -73,6 +88,7 @@ class Overlay:
         self._proof = proof
         self._node_address = node_address
         self._publish = publish
+        self._dynamic_ports = dynamic_ports
         self._key_file = state_dir / STATE_DIR_NAME / "keys.json"
         self._journal = Journal(state_dir / STATE_DIR_NAME / JOURNAL)
         self._table = PeerTable()
@@ -262,6 +278,8 @@ class Overlay:
             log.info("joined the cluster network", subnet=member.subnet, backend=backend)
         self._membership.update(member, problem)
         attributes = {BACKEND_ATTRIBUTE: backend, PROBLEM_ATTRIBUTE: problem}
+        if member is not None and member.host_ports is not None:
+            attributes[TUNNELED_PORTS_ATTRIBUTE] = member.host_ports.ports
         self._publish({name: value for name, value in attributes.items() if value})
 
     def _converge(self) -> tuple[Member | None, str]:
@@ -301,7 +319,12 @@ class Overlay:
             return self._while_unassigned(can_connect=can_connect), problem or self._claim_problem
         mtu = self._settings.mtu or self._uplink_mtu - plan.overhead(tunnels, is_ipv6=is_ipv6)
         member = Member(
-            config=config, subnet=own_subnet.subnet, tunnels=tunnels, mtu=mtu, is_ipv6=is_ipv6
+            config=config,
+            subnet=own_subnet.subnet,
+            tunnels=tunnels,
+            mtu=mtu,
+            is_ipv6=is_ipv6,
+            host_ports=self._host_ports(address) if tunnels else None,
         )
         keepalive = self._settings.behind_nat or len(self._table.subnets) <= KEEPALIVE_NODES
         desired = (member, address, key)
@@ -325,6 +348,20 @@ class Overlay:
         )
         self._configured = desired
         return member, problem
+
+    def _host_ports(self, tunnel_address: str) -> HostPorts | None:
+        """Return the ports to offer through the tunnel. A private network needs none, and the rules cost throughput."""
+        address, ports = self._node_address(), self._dynamic_ports
+        is_exposed = (
+            self._settings.behind_nat
+            or is_public(tunnel_address)
+            or is_public(address)
+            or not host.is_local(tunnel_address)
+        )
+        # The rules would capture the replies to connections from such a port.
+        if not is_exposed or ":" in address or host.has_ephemeral_ports(ports):
+            return None
+        return HostPorts(address, f"{ports[0]}-{ports[-1]}")
 
     def _while_unassigned(self, *, can_connect: bool) -> Member | None:
         """Keep the network of a node that lost its row, since it usually gets the same subnet back."""

@@ -109,6 +109,12 @@ def uplink_mtu(address: str) -> int:
     return 1500
 
 
+def has_ephemeral_ports(ports: range) -> bool:
+    """Whether the kernel may choose one of these ports as a connection's source."""
+    first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    return ports[0] <= last and first <= ports[-1]
+
+
 def is_local(address: str) -> bool:
     """Whether an interface of this host has the address."""
     return any(

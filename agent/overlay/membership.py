@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from ipaddress import IPv4Address, IPv4Network
 
 import msgspec
 
@@ -18,10 +19,18 @@ STATE_DIR_NAME = "overlay"
 """The directory in the client's state directory with its keys and its copy of the subnet table."""
 
 
+class HostPorts(msgspec.Struct, frozen=True):
+    """The dynamic ports at a node's IPv4 address, which other nodes reach at its gateway."""
+
+    address: str
+    ports: str
+
+
 class Member(msgspec.Struct, frozen=True, kw_only=True):
     """A node's place in the cluster network. `tunnels` has WIREGUARD, VXLAN, both or, on a single host, neither.
 
     is_ipv6: whether its tunnels end at an IPv6 address. The addresses inside them are always IPv4.
+    host_ports: set if traffic to the node's own address would cross the internet.
     """
 
     config: ClusterNetwork
@@ -30,11 +39,19 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     mtu: int
     bridge: str = BRIDGE
     is_ipv6: bool = False
+    host_ports: HostPorts | None = None
 
     @property
     def gateway(self) -> str:
         """The host's address on the bridge and on the tunnels."""
         return gateway_of(self.subnet)
+
+    @property
+    def any_gateway(self) -> str:
+        """The nftables test for whether an address is some node's gateway."""
+        pool = IPv4Network(self.config.cidr)
+        mask = IPv4Address(int(pool.netmask) | int(IPv4Network(self.subnet).hostmask))
+        return f"& {mask} == {pool.network_address + 1}"
 
 
 class Membership:

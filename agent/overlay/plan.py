@@ -148,6 +148,7 @@ def ruleset(member: Member) -> list[str]:
             }}"""
     if VXLAN not in member.tunnels:
         notrack = untracked = ""
+    translation, to_host_ports = _host_port_rules(member)
     text = f"""
         table ip {TABLE}
         delete table ip {TABLE}
@@ -156,6 +157,7 @@ def ruleset(member: Member) -> list[str]:
                 typeof ip saddr . {_INNER_SOURCE}
             }}
             {untracked}
+            {translation}
             chain output {{
                 type filter hook output priority raw
                 {notrack}
@@ -165,6 +167,7 @@ def ruleset(member: Member) -> list[str]:
                 type filter hook input priority filter - 10
                 udp dport {VXLAN_PORT} ip saddr . {_INNER_SOURCE} & {mask:#x} @senders accept
                 udp dport {VXLAN_PORT} drop
+                {to_host_ports}
                 iifname {tunnels} ip protocol != icmp ct state != {{ established, related }} drop
             }}
             chain forward {{
@@ -172,6 +175,7 @@ def ruleset(member: Member) -> list[str]:
                 tcp flags & (syn | rst) == syn oifname {tunnels} tcp option maxseg size set rt mtu
                 iifname {own_interfaces} oifname {own_interfaces} ct state established accept
                 iifname "{BRIDGE}" ip saddr != {member.subnet} drop
+                {to_host_ports}
                 iifname {tunnels} oifname != "{BRIDGE}" ct state != {{ established, related }} drop
                 iifname != {own_interfaces} oifname "{BRIDGE}" ip saddr {cidr} drop
                 iifname "{BRIDGE}" oifname != {own_interfaces} ip daddr {cidr} reject
@@ -183,6 +187,31 @@ def ruleset(member: Member) -> list[str]:
     if has_ipv6_table(member):
         text += _ipv6_table(mask)
     return [line.strip() for line in text.strip().splitlines()]
+
+
+def _host_port_rules(member: Member) -> tuple[str, str]:
+    """Return the chains that lead from the gateway's dynamic ports to the host's, and the rules that accept those connections.
+
+    They rewrite addresses outside of connection tracking, because a connection gets only one DNAT, and Docker needs that.
+    """
+    if member.host_ports is None:
+        return "", ""
+    address, ports = member.host_ports.address, member.host_ports.ports
+    from_node = f"iifname {TUNNEL_INTERFACES} ip saddr {member.any_gateway}"
+    chains = f"""
+        chain to_host {{
+            type filter hook prerouting priority raw
+            {from_node} ip daddr {member.gateway} meta l4proto {{ tcp, udp }} th dport {ports} ip daddr set {address}
+        }}
+        chain from_host {{
+            type filter hook postrouting priority srcnat + 10
+            oifname {TUNNEL_INTERFACES} ip saddr {address} ip daddr {member.any_gateway} ip saddr set {member.gateway}
+        }}"""
+    accepted = (
+        f"{from_node} meta l4proto {protocol} ct original ip daddr {address} ct original proto-dst {ports} accept"
+        for protocol in ("tcp", "udp")
+    )
+    return chains, "\n".join(accepted)
 
 
 def has_ipv6_table(member: Member) -> bool:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
+from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.perimeter.kernel import PerimeterKernel
 from nomadpy.agent.perimeter.rules import METADATA_SERVICES, Metadata, rules_for
 from nomadpy.agent.services.certificates import NodeProof
@@ -73,6 +74,7 @@ class PerimeterGuard:
         is_running: Callable[[str], bool],
         interfaces: Callable[[], Awaitable[TaskInterfaces]],
         state_dir: Path,
+        membership: Membership,
         end_with_agent: bool = False,
     ) -> None:
         """is_running: whether an allocation may still have a task on this host."""
@@ -82,6 +84,7 @@ class PerimeterGuard:
         self._proof = proof
         self._is_running = is_running
         self._interfaces = interfaces
+        self._membership = membership
         self._path = state_dir / STATE_FILE
         self._end_with_agent = end_with_agent
         self._saved = _read(self._path)
@@ -147,6 +150,9 @@ class PerimeterGuard:
             self.problem = "The list of closed ports is damaged, and no server has responded yet"
             return False
         async with self._lock:
+            if member := self._membership.member:
+                # Other nodes also connect from their gateways.
+                self._state = replace(self._state, cluster_cidr=member.config.cidr)
             state = self._state = self._without_ended(self._state)
             closes = state.closes_ports or bool(state.metadata)
             if not closes and not self._may_have_rules:

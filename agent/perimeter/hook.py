@@ -100,7 +100,7 @@ class PerimeterHook(AllocHook):
             closed = await self._guard.closed_ports(
                 subject.alloc.id,
                 may_be_private=may_be_private,
-                has_dynamic=perimeter.has_dynamic_ports(group),
+                has_dynamic=bool(perimeter.dynamic_labels(group)),
                 resumed=subject.resumed,
             )
         except UnsupportedError:

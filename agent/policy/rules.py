@@ -17,7 +17,6 @@ from __future__ import annotations
 import functools
 import hashlib
 from collections.abc import Collection, Iterable
-from ipaddress import IPv4Address, IPv4Network
 
 import msgspec
 
@@ -88,7 +87,7 @@ def backends(ports: Collection[Port], view: View) -> dict[str, list[str]]:
 class _Builder:
     def __init__(self, member: Member, view: View) -> None:
         self._member = member
-        self._gateway, self._any_gateway = member.gateway, _any_gateway(member)
+        self._gateway, self._any_gateway = member.gateway, member.any_gateway
         self._view = view
         self._any_isolated = any(endpoint.profile.isolate for endpoint in view.endpoints.values())
         self._groups: dict[Group, Set] = {}
@@ -238,13 +237,6 @@ def _port_set(rows: Iterable[ClosedPorts]) -> Set:
     return Set("ipv4_addr . inet_service", dict.fromkeys(keys, ""))
 
 
-def _any_gateway(member: Member) -> str:
-    """Return the test for whether an address is some node's gateway."""
-    pool = IPv4Network(member.config.cidr)
-    mask = IPv4Address(int(pool.netmask) | int(IPv4Network(member.subnet).hostmask))
-    return f"& {mask} == {pool.network_address + 1}"
-
-
 def _digest(value: object) -> str:
     return hashlib.blake2b(msgspec.msgpack.encode(value), digest_size=12).hexdigest()
 
@@ -273,7 +265,7 @@ def _base_chains(member: Member) -> dict[Name, Chain]:
     inbound = [
         # Mapped ports, and then the gateways: the nodes' proxies, ingress and host-mode tasks.
         f"ct status dnat {_DIALED} != {config.service_cidr} return",
-        f"{_CLIENT} {_any_gateway(member)} return",
+        f"{_CLIENT} {member.any_gateway} return",
         f"{_SERVER} vmap @destinations",
         "drop",
     ]

@@ -21,7 +21,7 @@ from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.preview import is_preview_job
 from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted, keeps_container_files
-from nomadpy.models.network.perimeter import has_dynamic_ports
+from nomadpy.models.network.perimeter import dynamic_labels
 from nomadpy.models.network.secret_tags import secret_in
 from nomadpy.models.network.service_tags import (
     PRIVATE_PORTS_KEY,
@@ -104,7 +104,7 @@ def _is_internal_preview(job: Job) -> bool:
 
 def _has_open_dynamic_ports(job: Job) -> bool:
     return any(
-        has_dynamic_ports(group)
+        dynamic_labels(group)
         and (private_dynamic_labels(group) or not group.networks)
         and PRIVATE_PORTS_KEY not in (group.meta or {})
         for group in _groups(job)

@@ -19,9 +19,11 @@ from tests.support.waiting import wait
 
 
 class LanHost:
+    prefix = "10.88.0"
+
     def __init__(self, root, name, number):
         self.name = name
-        self.address = f"10.88.0.{number}"
+        self.address = f"{self.prefix}.{number}"
         self.data_dir = root / name
         self.config_dir = self.data_dir / "config"
         self.namespace = root / f"{name}.net"
@@ -36,7 +38,7 @@ class LanHost:
         return ["nsenter", f"--net={self.namespace}", *command]
 
     def _add_address(self):
-        self.ip(f"address add {self.address}/24 dev eth0", "route add default via 10.88.0.1")
+        self.ip(f"address add {self.address}/24 dev eth0", f"route add default via {self.prefix}.1")
 
     def ip(self, *lines):
         subprocess.run(
@@ -45,7 +47,7 @@ class LanHost:
 
     def change_address(self, number):
         self.ip(f"address del {self.address}/24 dev eth0")
-        self.address = f"10.88.0.{number}"
+        self.address = f"{self.prefix}.{number}"
         self._add_address()
 
     def configure(self, text, name="own.hcl"):

@@ -236,6 +236,7 @@ class ClientParts:
             is_running=self._may_be_running,
             interfaces=InterfaceScan(self._task_interfaces).current,
             state_dir=Path(settings.data_dir),
+            membership=networks.membership,
             end_with_agent=settings.destroy_on_exit,
         )
         agent = Agent(
@@ -303,6 +304,7 @@ class ClientParts:
             proof=lambda: _proof(agent),
             node_address=agent.host_ip,
             publish=lambda attributes: agent.publish_attributes("cluster-network", attributes),
+            dynamic_ports=range(config.client.min_dynamic_port, config.client.max_dynamic_port + 1),
         )
         agent.publish_attributes(
             "ports", agent_ports_attribute(own_ports(config, node_settings, dns))

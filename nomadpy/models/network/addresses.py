@@ -6,6 +6,7 @@ import functools
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 _MAX_CACHED_LENGTH = 45
+_PRIVATE = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
 _EC2_METADATA = IPv6Address("fd00:ec2::254")
 
 
@@ -29,6 +30,13 @@ def is_within(cidr: str, text: str) -> bool:
     """Whether `text` is an IP address in a CIDR block. An empty block contains nothing."""
     address = destination_of(text) if cidr else None
     return address is not None and address in ip_network(cidr)
+
+
+def is_public(text: str) -> bool:
+    """Whether traffic to an IP address may cross the internet."""
+    if destination_of(text) is None or is_host_local(text):
+        return False
+    return not any(is_within(cidr, text) for cidr in _PRIVATE)
 
 
 def is_host_local(text: str) -> bool:

@@ -52,14 +52,15 @@ def may_have_private_ports(group: TaskGroup) -> bool:
     )
 
 
-def has_dynamic_ports(group: TaskGroup) -> bool:
-    """Whether a group or one of its tasks requests a dynamic port."""
+def dynamic_labels(group: TaskGroup) -> set[str]:
+    """Return the labels of the dynamic ports of a group and its tasks."""
     of_tasks = (task.resources.networks for task in group.tasks or () if task.resources)
-    return any(
-        network.dynamic_ports
+    return {
+        port.label
         for networks in (group.networks, *of_tasks)
         for network in networks or ()
-    )
+        for port in network.dynamic_ports or ()
+    }
 
 
 def parse_networks(text: str) -> tuple[str, ...]:

@@ -36,6 +36,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     `via` is the address of its node's proxy, for services that are reachable only through it. DNS also uses `index` (-1 if
     there is none), `tags` and `failing`, which means that a check is failing or pending. Names in the `consul` domain
     use `weight` and `datacenter`. Nodes outside the `scope` of its address use `host_address` and `host_port`, if it has them.
+    Other nodes in the cluster network reach `port` at `gateway` instead, if it is set.
     `alloc_address` is the allocation's address in the cluster network, or "".
     If `address` is a host name, it must not resolve into the CIDR block `forbidden_cidr`. Only ingress routes set `canary`.
     `maybe_local` marks an address that the cluster did not assign, and that may point to the proxy's own host.
@@ -60,6 +61,7 @@ class ProxiedInstance(_Part, frozen=True, kw_only=True, omit_defaults=True):
     scope: Scope = ""
     host_address: str = ""
     host_port: int = 0
+    gateway: str = ""
     forbidden_cidr: str = ""
     maybe_local: bool = False
     forbidden_hosts: list[str] = []
@@ -135,7 +137,9 @@ def reachable_instances(
     """Return the instances that a node can reach, each at an address that is valid there."""
     reachable = []
     for instance in instances:
-        if (
+        if instance.gateway and in_cluster_network and instance.node_id != node_id:
+            reachable.append(msgspec.structs.replace(instance, address=instance.gateway))
+        elif (
             not instance.scope
             or instance.node_id == node_id
             or (instance.scope == "cluster" and in_cluster_network)
@@ -158,7 +162,7 @@ def reachable(
         msgspec.structs.replace(
             service, instances=reachable_instances(service.instances, node_id, in_cluster_network)
         )
-        if any(instance.scope for instance in service.instances)
+        if any(instance.scope or instance.gateway for instance in service.instances)
         else service
         for service in services
     ]

@@ -11,8 +11,9 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import TaskGroup, all_services, find_group
 from nomadpy.models.jobs.resources import PortMapping
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.network.addresses import destination_of, is_host_local
-from nomadpy.models.network.overlay import NAT_ATTRIBUTE
+from nomadpy.models.network.addresses import destination_of, is_host_local, is_public
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE, TUNNELED_PORTS_ATTRIBUTE, gateway_of
+from nomadpy.models.nodes.host_ports import port_range
 from nomadpy.models.nodes.proxy import ProxiedInstance, Scope
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.alloc_endpoints import endpoint_of
@@ -34,8 +35,10 @@ def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance)
         return instance
     nat_address = _attribute(reads, row, NAT_ATTRIBUTE)
     if not scope:
-        is_behind_nat = nat_address and row.address == _node_address(reads, row)
-        return _through_nat(reads, alloc, instance, nat_address) if is_behind_nat else instance
+        is_exposed = row.address == _node_address(reads, row) and (
+            nat_address or is_public(row.address)
+        )
+        return _through_tunnel(reads, alloc, instance, nat_address) if is_exposed else instance
     mapping = next(
         (
             mapping
@@ -55,16 +58,27 @@ def for_proxy(reads: Reads, row: ServiceRegistration, instance: ProxiedInstance)
     return replace(instance, scope=scope, host_address=mapping.host_ip, host_port=mapping.value)
 
 
-def _through_nat(
+def _through_tunnel(
     reads: Reads, alloc: Allocation, instance: ProxiedInstance, nat_address: str
 ) -> ProxiedInstance:
-    """A host port's address is private to its site. Other nodes use the tunnel if they can, and else the NAT address."""
-    instance = replace(instance, scope="node", host_address=nat_address, host_port=instance.port)
+    """Keep the requests to a host port off the internet. Nodes without a tunnel use the public address."""
+    outside = replace(
+        instance, host_address=nat_address or instance.address, host_port=instance.port
+    )
     mapping = next((port for port in _ports(alloc) if port.value == instance.port), None)
-    if mapping is None or (endpoint := endpoint_of(reads, alloc.id)) is None:
-        return instance
-    port = mapping.to if mapping.to > 0 else mapping.value
-    return replace(instance, scope="cluster", address=endpoint.address, port=port)
+    if mapping is not None and (endpoint := endpoint_of(reads, alloc.id)) is not None:
+        port = mapping.to if mapping.to > 0 else mapping.value
+        return replace(outside, scope="cluster", address=endpoint.address, port=port)
+    gateway = tunneled_gateway(reads, alloc.node_id, instance.port) if mapping else ""
+    # Behind NAT, the node's own address is private to its site.
+    return replace(replace(outside, scope="node") if nat_address else instance, gateway=gateway)
+
+
+def tunneled_gateway(reads: Reads, node_id: str, port: int) -> str:
+    """Return the address in the cluster network at which other nodes reach one of a node's host ports, or ""."""
+    node, subnet = reads.node(node_id), node_subnet(reads, node_id)
+    ports = (node.attributes or {}).get(TUNNELED_PORTS_ATTRIBUTE, "") if node else ""
+    return gateway_of(subnet.subnet) if subnet is not None and port in port_range(ports) else ""
 
 
 def scope_of(reads: Reads, row: ServiceRegistration) -> Scope:

@@ -9,6 +9,7 @@ from nomadpy.acl.host_rules import host_rule_error
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job, all_services
 from nomadpy.models.jobs.service import Service
+from nomadpy.models.network.addresses import is_public
 from nomadpy.models.network.ingress import (
     EXCLUDED_ATTRIBUTE,
     HAPROXY_ATTRIBUTE,
@@ -18,7 +19,8 @@ from nomadpy.models.network.ingress import (
     Route,
 )
 from nomadpy.models.network.middleware import DEFINITIONS, MIDDLEWARE_FORMAT, plain_name
-from nomadpy.models.network.overlay import NAT_ATTRIBUTE
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE, TUNNELED_PORTS_ATTRIBUTE
+from nomadpy.models.network.perimeter import dynamic_labels
 from nomadpy.models.nodes.host_ports import host_names
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.server.networking.ingress.job_routes import (
@@ -125,7 +127,7 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
         for route in routes
         if route.https and not route.backend_ca and not route.problem
     )
-    warnings += _unencrypted_across_nat(reads, job, routes)
+    warnings += _outside_tunnel(reads, job, routes)
     if not all(route.problem for route in routes):
         warnings += missing_haproxy(reads)
     if any(route.http2 and not route.problem for route in routes):
@@ -133,25 +135,30 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
     return [*warnings, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
 
 
-def _unencrypted_across_nat(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
-    """Other nodes reach a host-mode task behind NAT at its public address, outside the tunnel."""
+def _outside_tunnel(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
+    """A tunnel leads to a host's dynamic ports only if its node offers that, and never to a static port."""
     routed = {route.service for route in routes if not (route.https or route.problem)}
-    names = {
-        service.name
+    is_dynamic = {
+        service.name: service.port_label in dynamic_labels(group)
         for group in job.task_groups or ()
         for _, service in service_blocks(group)
         if (service.name in routed or service.proxy)
         and service.sidecar is None
         and not has_own_network(group)
     }
-    if not names or reads.node_count() < 2:
+    if not is_dynamic or reads.node_count() < 2:
         return []
-    if not any(NAT_ATTRIBUTE in (node.attributes or {}) for node in reads.nodes()):
-        return []
+    exposed = [
+        attributes
+        for node in reads.nodes()
+        if NAT_ATTRIBUTE in (attributes := node.attributes or {})
+        or is_public(attributes.get("unique.network.ip-address", ""))
+    ]
     return [
-        f'if service "{name}" runs on a node behind NAT, its requests from other nodes are not encrypted; '
-        'set mode = "bridge" in its network block to send them through WireGuard'
-        for name in sorted(names)
+        f'if service "{name}" runs on a node with a public address or behind NAT, its requests from other nodes are not '
+        'encrypted; set mode = "bridge" in its network block to send them through WireGuard'
+        for name in sorted(is_dynamic)
+        if any(not (is_dynamic[name] and TUNNELED_PORTS_ATTRIBUTE in node) for node in exposed)
     ]
 
 

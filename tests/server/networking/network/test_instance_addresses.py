@@ -11,7 +11,7 @@ from nomadpy.models.jobs.resources import (
     PortMapping,
 )
 from nomadpy.models.jobs.service import Service, ServiceRegistration
-from nomadpy.models.network.overlay import NAT_ATTRIBUTE, NodeSubnet
+from nomadpy.models.network.overlay import NAT_ATTRIBUTE, TUNNELED_PORTS_ATTRIBUTE, NodeSubnet
 from nomadpy.models.network.policy import AllocEndpoint, Profile
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
@@ -19,15 +19,17 @@ from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.tables.instance_addresses import for_dns, for_proxy
 
-LOCAL, CLUSTER, HOST = "172.26.64.2", "10.160.0.2", "192.0.2.1"
+LOCAL, CLUSTER, HOST = "172.26.64.2", "10.160.0.2", "192.168.0.1"
 
 
-def addresses(view, address, *, port=8000, reported=True, mode="bridge", nat=""):
+def addresses(
+    view, address, *, port=8000, reported=True, mode="bridge", nat="", host=HOST, tunneled=""
+):
     """What the instance's own node, another member and a node outside the cluster network connect to."""
     group = TaskGroup(
         name="g", networks=[NetworkResource(mode=mode)], services=[Service(address_mode="alloc")]
     )
-    ports = [PortMapping(label="http", value=20000, to=8000, host_ip=HOST)]
+    ports = [PortMapping(label="http", value=20000, to=8000, host_ip=host)]
     alloc = Allocation(
         id="a",
         node_id="own",
@@ -39,10 +41,13 @@ def addresses(view, address, *, port=8000, reported=True, mode="bridge", nat="")
     store = StateStore()
     with store.transaction(2, 0, "test") as tx:
         tx.put(schema.ALLOCS, "a", alloc)
-        if nat:
-            attributes = {"unique.network.ip-address": HOST, NAT_ATTRIBUTE: nat}
-            tx.put(schema.NODES, "own", Node(id="own", attributes=attributes))
-        if nat and mode == "bridge":
+        attributes = {
+            "unique.network.ip-address": host,
+            NAT_ATTRIBUTE: nat,
+            TUNNELED_PORTS_ATTRIBUTE: tunneled,
+        }
+        tx.put(schema.NODES, "own", Node(id="own", attributes=attributes))
+        if (nat or host != HOST) and mode == "bridge":
             endpoint = AllocEndpoint(
                 address=CLUSTER,
                 alloc_id="a",
@@ -92,6 +97,25 @@ def test_other_nodes_never_get_the_private_address_of_a_host_behind_nat():
         forwarded,
         forwarded,
     ]
+
+
+def test_requests_to_a_public_host_take_the_tunnel_where_there_is_one():
+    public, nat = "203.0.113.7", "100.64.0.1"
+    direct, gateway, task = f"{public}:20000", "10.160.0.1:20000", f"{CLUSTER}:8000"
+    on_host = {"port": 20000, "mode": "host", "tunneled": "20000-32000"}
+    assert addresses(for_proxy, public, host=public, port=20000) == [task, task, direct]
+    assert addresses(for_proxy, public, host=public, **on_host) == [direct, gateway, direct]
+    assert addresses(for_proxy, HOST, nat=nat, **on_host) == [
+        f"{HOST}:20000",
+        gateway,
+        f"{nat}:20000",
+    ]
+    assert addresses(for_proxy, HOST, **on_host) == [f"{HOST}:20000"] * 3
+    for ports in ("", "21000-32000"):
+        assert (
+            addresses(for_proxy, public, host=public, **on_host | {"tunneled": ports})
+            == [direct] * 3
+        )
 
 
 def test_host_addresses_and_the_operators_networks_are_left_alone():

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from nomadpy.agent.hooks.base import SetupError
 from nomadpy.agent.network.task_interfaces import TaskInterfaces
 from nomadpy.agent.overlay.host import OverlayError
+from nomadpy.agent.overlay.membership import Membership
 from nomadpy.agent.perimeter.guard import STATE_FILE, PerimeterGuard
 from nomadpy.agent.perimeter.hook import PerimeterHook
 from nomadpy.agent.perimeter.rules import nft_script
@@ -60,6 +61,7 @@ class RecordingGuard:
             is_running=lambda _: self.has_tasks,
             interfaces=lambda: asyncio.sleep(0, TaskInterfaces()),
             state_dir=self.directory,
+            membership=Membership(),
         )
 
     def load(self, rules, **_):
