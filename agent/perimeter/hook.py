@@ -11,13 +11,13 @@ from nomadpy.agent.network.alloc_networks import Record, addresses
 from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.rules import host_block
-from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.config.client_options import METADATA_ALLOWED
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network import perimeter
 from nomadpy.models.network.addresses import is_within
 from nomadpy.models.network.perimeter import ClosedPort
-from nomadpy.models.network.policy import Profile
+from nomadpy.models.network.policy import EVERYONE, Profile
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
 from nomadpy.runtime.errors import NomadError, UnsupportedError
 
@@ -50,17 +50,21 @@ class PerimeterHook(AllocHook):
         modes = {network.mode for network in group.networks or ()}
         is_local = is_within("127.0.0.0/8", self._node_address())
         # The host forwards the traffic of every network but its own.
-        is_forwarded = not is_local and bool(
-            modes - {"", "host", "none"}
-            or any(task.driver in _CONTAINERS for task in group.tasks or ())
+        is_forwarded = modes - {"", "host", "none"} or any(
+            task.driver in _CONTAINERS
+            and (task.config or {}).get("network_mode") not in ("host", "none")
+            for task in group.tasks or ()
+        )
+        blocks_metadata = (
+            bool(is_forwarded) and not is_local and EVERYONE not in self._metadata_allowed
         )
         is_bridged = "bridge" in modes
-        if not is_bridged and not is_forwarded and not ports_of(alloc):
+        if not is_bridged and not blocks_metadata and not ports_of(alloc):
             return Prepared()
         closed = await self._closed_ports(subject) if ports_of(alloc) else ()
         record = await asyncio.to_thread(self._network_of, alloc.id) if is_bridged else None
-        if is_forwarded:
-            self._guard.close_metadata(alloc.id, self._granted(alloc, record))
+        if blocks_metadata:
+            self._guard.close_metadata(alloc.id, self._granted(subject, record))
         if record is not None and (record.routed or not is_local):
             is_private = bool(
                 any(port.reason != perimeter.BY_DEFAULT for port in closed)
@@ -68,8 +72,14 @@ class PerimeterHook(AllocHook):
             )
             cidrs = _closed_networks(record, is_private=is_private)
             self._guard.close_networks(alloc.id, cidrs, record.routed)
-        if await self._guard.apply() or not closed:
+        if await self._guard.apply() or not (closed or blocks_metadata):
             return Prepared()
+        if not closed:
+            raise SetupError(
+                f"Its tasks could read the host's cloud credentials. {self._guard.problem}. Run the agent as root with "
+                f'nftables installed, or if the host has none, set the client option "{METADATA_ALLOWED.name}" to "*"',
+                recoverable=True,
+            )
         port = closed[0]
         message = (
             f'Port "{port.label}" must be private, because {port.reason}. {self._guard.problem}. '
@@ -85,11 +95,16 @@ class PerimeterHook(AllocHook):
         """See Hook. Its ports open once the allocation has ended."""
         await self._guard.open_networks(subject.alloc.id)
 
-    def _granted(self, alloc: Allocation, record: Record | None) -> list[str]:
+    def _granted(self, subject: HookedAlloc, record: Record | None) -> list[str]:
         """Return the allocation's addresses if it may reach the metadata services."""
+        alloc = subject.alloc
         job_id = (alloc.job.parent_id if alloc.job else "") or alloc.job_id
-        names = Profile(namespace=alloc.namespace, job=job_id).names
-        if record is None or self._metadata_allowed.isdisjoint(names):
+        if self._metadata_allowed.isdisjoint(Profile(namespace=alloc.namespace, job=job_id).names):
+            return []
+        if record is None:
+            subject.say(
+                f'Cloud metadata stays blocked, because {METADATA_ALLOWED.name} applies only to a group with network {{ mode = "bridge" }}'
+            )
             return []
         return [host_block(address) for address in addresses(record)]
 

@@ -163,7 +163,7 @@ ADVERTISED = Option("network.advertised", _matching("local|nat|off", '"local", "
                     "Also use the advertised IP address for tunnels and task ports. It is on an interface (`local`), or forwarded to the host (`nat`)")
 CONFINE = Option("network.confine", switch, "true", "Apply network policy to the requests that the agent sends for a job")
 METADATA_ALLOWED = Option("network.metadata_allow", _listed(_matching(r"\*|[^/]+/.+", 'NAMESPACE/JOB, NAMESPACE/* or *')), "",
-                          "The jobs whose `bridge` groups may reach a cloud's metadata service")
+                          "The jobs whose `bridge` groups may reach a cloud's metadata service, or `*` for every container")
 PUBLIC_ADDRESS = Option("network.public_address", lambda text: text and str(ipaddress.ip_address(text)), "",
                         "The IP address at which users reach this node, for URLs and DNS advice")
 PROXY_ADDRESSES = Option("proxy.addresses", _listed(lambda text: str(ipaddress.ip_address(text))), "",

@@ -49,6 +49,7 @@ class RecordingGuard:
     def __init__(self, world, node, directory):
         self.world, self.node, self.directory = world, node, directory
         self.is_online = self.has_tasks = self.is_root = True
+        self.events = []
         self.reboot()
 
     def reboot(self):
@@ -85,7 +86,9 @@ class RecordingGuard:
 
     async def start(self, alloc, *, resumed=False, record=None, allowed=()):
         hook = PerimeterHook(self.guard, lambda _: record, lambda: "192.0.2.1", allowed)
-        await hook.prepare(SimpleNamespace(alloc=alloc, resumed=resumed), None)
+        await hook.prepare(
+            SimpleNamespace(alloc=alloc, resumed=resumed, say=self.events.append), None
+        )
 
     def closed(self):
         return {
@@ -194,6 +197,28 @@ async def test_only_listed_jobs_reach_cloud_metadata(tmp_path, allowed, granted)
         assert "169.254.169.254/32" in nft_script("test", host.rules)
         await host.guard.open_networks(alloc.id)
         assert (host.rules is None) is bool(granted)
+
+
+async def container_without_ports(host):
+    alloc = await host.submit()
+    group = alloc.job.task_groups[0]
+    group = replace(group, networks=[], tasks=[replace(group.tasks[0], driver="docker")])
+    return replace(alloc, job=replace(alloc.job, task_groups=[group]), allocated_resources=None)
+
+
+async def test_a_container_does_not_start_if_cloud_metadata_cannot_be_blocked(tmp_path):
+    async with one_host(tmp_path) as host:
+        alloc, host.is_root = await container_without_ports(host), False
+        with pytest.raises(SetupError, match=r"cloud credentials.*not run as root.*metadata_allow"):
+            await host.start(alloc)
+        await host.start(alloc, allowed=("*",))
+
+
+async def test_a_metadata_grant_that_cannot_apply_is_explained(tmp_path):
+    async with one_host(tmp_path) as host:
+        await host.start(await container_without_ports(host), allowed=("default/*",))
+        assert host.rules.metadata.granted == ()
+        assert ['mode = "bridge"' in event for event in host.events] == [True]
 
 
 async def test_ports_stay_closed_until_the_task_is_gone_whatever_the_servers_think(tmp_path):
