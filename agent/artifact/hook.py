@@ -19,7 +19,7 @@ from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.template.paths import through_alloc_mount
 from nomadpy.models.allocations.reserved_directories import ARTIFACTS_DIR
 from nomadpy.models.jobs.task_blocks import TaskArtifact
-from nomadpy.runtime.atomic_file import replace_file, sync_file_system
+from nomadpy.runtime.files.atomic_file import replace_file, sync_file_system
 
 
 class ArtifactHook(TaskHook):

@@ -15,8 +15,8 @@ import msgspec
 
 from nomadpy.agent.consul.client import ConsulClient, ConsulFailedError
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import PermissionDeniedError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 
 MANAGE = "firewall.manage"
 """The client option that, when "false", leaves the exceptions to the operator."""

@@ -18,7 +18,6 @@ from typing import NamedTuple
 
 from nomadpy.models.images import DIGEST, Blob
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -26,6 +25,7 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NotFoundError,
 )
+from nomadpy.runtime.files.atomic_file import sync_path
 
 log = logs.get(__name__)
 

@@ -18,10 +18,10 @@ from nomadpy.models.network.certificates import Bundle, Bundles, BundlesRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import web_certificates
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -25,7 +25,7 @@ from nomadpy.agent.ingress.single_delivery import POOL_NAMES_SINCE
 from nomadpy.agent.ingress.workers import Workers
 from nomadpy.agent.protection.share import host_memory_mb
 from nomadpy.runtime import programs
-from nomadpy.runtime.atomic_file import ensure_file, replace_file, sync_path
+from nomadpy.runtime.files.atomic_file import ensure_file, replace_file, sync_path
 
 OLDEST = (2, 6)
 """The first version that adds servers without a reload."""

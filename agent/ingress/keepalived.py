@@ -19,7 +19,7 @@ from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG
 from nomadpy.agent.overlay import host
 from nomadpy.config.interfaces import FLOATING_LABEL
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.runtime.programs import replaced_files
 
 _WAIT_S = 10.0

@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.entropy import Entropy
+from nomadpy.runtime.files.atomic_file import replace_file
 
 
 class Key(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ import msgspec
 
 from nomadpy.models.calls import NetworkChanges
 from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
-from nomadpy.runtime.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 
 Change = tuple[NodeSubnet | None, NodeSubnet | None]
 """A subnet before and after an update; None if it was not, or is no longer, routed."""

@@ -25,11 +25,11 @@ from nomadpy.models.network.perimeter import ClosedPort, Perimeter
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

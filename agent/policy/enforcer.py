@@ -28,11 +28,11 @@ from nomadpy.models.nodes.dependencies import NETWORKS
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import network_policy
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -27,8 +27,8 @@ from nomadpy.agent.volumes import preview_disks
 from nomadpy.agent.volumes.preview_disks import PreviewDisk
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_chaos_preview_job
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
+from nomadpy.runtime.files.atomic_file import sync_path
 from nomadpy.runtime.programs import start_async
 
 log = logs.get(__name__)

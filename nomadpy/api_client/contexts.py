@@ -192,7 +192,7 @@ def _editing() -> Iterator[dict[str, Any]]:
     import fcntl
     from pathlib import Path
 
-    from nomadpy.runtime.atomic_file import replace_file
+    from nomadpy.runtime.files.atomic_file import replace_file
 
     if not config_directory():
         raise CliError("Cannot save contexts because HOME is not set. Set NOMADPY_CONFIG_DIR.")

@@ -150,7 +150,7 @@ def save(context: str, origin: list[str], known: KnownServers) -> None:
     """Replace a context's file. Raises OSError."""
     from pathlib import Path
 
-    from nomadpy.runtime.atomic_file import replace_file
+    from nomadpy.runtime.files.atomic_file import replace_file
 
     content = json.dumps({"origin": origin, **known.to_json()}, indent=2)
     replace_file(Path(_path(context)), content.encode() + b"\n", 0o600)

@@ -15,7 +15,7 @@ import msgspec
 
 from nomadpy.api_client.contexts import MAX_FILE_BYTES, config_directory
 from nomadpy.api_client.errors import CliError
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 
 
 class Login(msgspec.Struct, frozen=True):

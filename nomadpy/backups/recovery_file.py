@@ -18,8 +18,8 @@ from nomadpy.backups.keys import state_keys
 from nomadpy.backups.s3 import StorageError, StoredBackup
 from nomadpy.hcl.text_files import read_text
 from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError, CorruptionError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 VERSION = 2
 """Only a file with rotated keys has version 2, so that earlier releases still read the others."""

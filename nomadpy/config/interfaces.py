@@ -29,8 +29,8 @@ from nomadpy.config.addresses import (
     split_host_port,
 )
 from nomadpy.config.model import Config
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 RECORD_FILE = "advertised-interface"
 MAX_CERTIFICATE_ADDRESSES = 32

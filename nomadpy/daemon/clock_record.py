@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.event_loop import clock_jumps
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import psutil
 
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import ensure_file, remove_file
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import ensure_file, remove_file
 
 log = logs.get(__name__)
 

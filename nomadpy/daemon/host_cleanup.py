@@ -46,8 +46,8 @@ from nomadpy.daemon.setup.devices import driver_plugins
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime import programs
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.data_dir_lock import is_locked, lock_data_dir
 from nomadpy.runtime.errors import ConfigError, DefiniteError
+from nomadpy.runtime.files.data_dir_lock import is_locked, lock_data_dir
 
 _COMMAND_TIMEOUT_S = 60.0
 _LEASES = "/var/lib/cni/networks"

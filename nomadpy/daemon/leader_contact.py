@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.event_loop.ticks import next_tick
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.runtime.units import SECOND
 
 if TYPE_CHECKING:

@@ -73,11 +73,11 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import GatedNetwork
 from nomadpy.rpc.tls_network import TLSNetwork, split_address
 from nomadpy.runtime import logs
-from nomadpy.runtime.data_dir_lock import lock_data_dir
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, NomadError
 from nomadpy.runtime.event_loop import reload_signal
 from nomadpy.runtime.event_loop.watchdog import Watchdog
+from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 from nomadpy.runtime.gc_tuning import collect_steadily, without_collections
 from nomadpy.runtime.metrics import Registry
 

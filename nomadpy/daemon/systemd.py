@@ -19,8 +19,8 @@ from nomadpy.agent.drivers import shutdown
 from nomadpy.agent.drivers.isolation import cgroups
 from nomadpy.agent.protection.share import Share, disable_huge_pages, limit_dirty_pages
 from nomadpy.runtime import logs, programs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

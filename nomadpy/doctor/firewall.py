@@ -32,9 +32,9 @@ from nomadpy.doctor.findings import Finding
 from nomadpy.doctor.firewall_commands import PortRange
 from nomadpy.doctor.network import listening_services
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT
-from nomadpy.runtime.data_dir_lock import is_locked
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.data_dir_lock import is_locked
 
 __all__ = ["blocked_by_iptables", "blocked_by_nftables", "check_firewall"]
 

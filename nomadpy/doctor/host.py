@@ -14,7 +14,7 @@ from nomadpy.config.model import Config
 from nomadpy.doctor import disks, firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime import libc
-from nomadpy.runtime.data_dir_lock import LOCK_FILE, is_locked
+from nomadpy.runtime.files.data_dir_lock import LOCK_FILE, is_locked
 from nomadpy.runtime.programs import replaced_files
 from nomadpy.runtime.python_versions import SUPPORTED
 

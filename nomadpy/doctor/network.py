@@ -14,8 +14,8 @@ from nomadpy.config.identity.machine import IdentityFiles, quarantine_notice
 from nomadpy.config.interfaces import HostNetwork, is_host_local
 from nomadpy.config.model import Config
 from nomadpy.doctor.findings import Finding
-from nomadpy.runtime.data_dir_lock import is_locked
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.data_dir_lock import is_locked
 
 CONNECT_TIMEOUT_S = 5.0
 

@@ -22,8 +22,8 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.backups.encryption import new_key, read_keys
 from nomadpy.models.cluster.snapshot_keys import SnapshotKeyStatus
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 PATH = "/v1/operator/snapshot/keys"
 _DIRECTORY = "snapshot-keys"

@@ -31,8 +31,8 @@ from nomadpy.config.load import load
 from nomadpy.config.model import Config
 from nomadpy.local import snapshot_keys
 from nomadpy.local.snapshot_keys import SavingKey
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.persistence.sharing import shareable
 

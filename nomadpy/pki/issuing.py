@@ -36,8 +36,8 @@ from nomadpy.pki.roles import DOMAIN, POOL_URI, common_name
 from nomadpy.pki.workload import create_workload_ca as create_workload_ca
 from nomadpy.pki.workload import sign_task_certificate as sign_task_certificate
 from nomadpy.pki.workload import spiffe_id as spiffe_id
-from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import ConfigError, ConflictError
+from nomadpy.runtime.files.atomic_file import sync_path
 
 CERTIFICATE_DAYS = 365
 

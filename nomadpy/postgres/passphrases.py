@@ -17,8 +17,8 @@ from nomadpy.api_client.logins import private_directory
 from nomadpy.local.snapshot_keys import outlives_cluster
 from nomadpy.postgres import cluster_backups
 from nomadpy.postgres.record import Database
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.atomic_file import replace_file
 
 VARIABLE = "NOMADPY_BACKUP_PASSPHRASE"
 NONE = "none"

@@ -14,7 +14,7 @@ from nomadpy.api_client.logins import private_directory
 from nomadpy.api_client.monitoring.ca_rotation import template_advice
 from nomadpy.models.cluster.backups import ClusterBackupPolicy
 from nomadpy.restore.journal import timestamp
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
 

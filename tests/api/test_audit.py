@@ -19,7 +19,7 @@ from nomadpy.models.access.acl import Token
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError, UnreachableError
-from nomadpy.runtime.rotating_file import RotatingFile
+from nomadpy.runtime.files.rotating_file import RotatingFile
 from tests.support.api.serving import FakeCaller, json_answer, serving
 
 ALICE = Principal(

@@ -19,8 +19,8 @@ from nomadpy.agent.network.settings import NetworkSettings
 from nomadpy.cli.main import main
 from nomadpy.daemon import host_cleanup
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.data_dir_lock import lock_data_dir
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 from tests.support.agent.container_tasks import make_task
 from tests.support.agent.plain_tasks import is_alive, make_driver
 from tests.support.network_namespaces import own_network

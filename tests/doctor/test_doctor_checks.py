@@ -17,8 +17,8 @@ from nomadpy.doctor import cluster, firewall, host, network, runtimes, settings
 from nomadpy.models.calls import ServerAddress
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
-from nomadpy.runtime.data_dir_lock import lock_data_dir
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 from tests.support.cli.faking import fake_agent, run
 
 GIB, DAY_S = 1 << 30, 86_400

@@ -23,7 +23,7 @@ from nomadpy.doctor.findings import Finding
 from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
-from nomadpy.runtime.data_dir_lock import lock_data_dir
+from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 from tests.support import docker_daemon
 from tests.support.cli.faking import run
 from tests.support.package_updates import install_copy

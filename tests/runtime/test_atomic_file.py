@@ -4,11 +4,11 @@ import os
 import subprocess
 import sys
 
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 
 CRASH = """
 import os, pathlib, sys
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 os.fsync = os._exit
 replace_file(pathlib.Path(sys.argv[1]), b"secret", 0o600)
 """

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
-from nomadpy.runtime.data_dir_lock import is_locked
+from nomadpy.runtime.files.data_dir_lock import is_locked
 from tests.support.network_namespaces import ip, own_network
 from tests.support.real_cluster import group, job, on_node, shell
 from tests.support.waiting import wait

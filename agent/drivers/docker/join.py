@@ -39,7 +39,7 @@ from nomadpy.agent.drivers.docker.files.kept_containers import (
 )
 from nomadpy.agent.drivers.docker.policy import DockerTaskConfig
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.runtime.atomic_file import ensure_file
+from nomadpy.runtime.files.atomic_file import ensure_file
 
 ENTER_TIMEOUT_S = 10.0
 SUFFIX = "-network"

@@ -13,7 +13,7 @@ from typing import Any
 
 from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import sync_path
+from nomadpy.runtime.files.atomic_file import sync_path
 
 log = logs.get(__name__)
 

@@ -21,7 +21,7 @@ from nomadpy.models.allocations.written_file import (
     MAX_SAVED_BYTES,
     WrittenFile,
 )
-from nomadpy.runtime.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 
 MAX_RETURNED_BYTES = 2 << 20
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from nomadpy.agent.drivers.base import DriverError, TaskPaths
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 
 DEFAULT_IDS = range(80_000, 90_000)
 HOME = "/local"

@@ -19,8 +19,8 @@ from nomadpy.agent.volumes.host_volumes import HostVolumes
 from nomadpy.agent.volumes.project_quota import project_of
 from nomadpy.models.nodes.volume_backup import OVERWRITTEN, VolumeCopy
 from nomadpy.runtime import programs
-from nomadpy.runtime.atomic_file import sync_file_system
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.files.atomic_file import sync_file_system
 
 
 def copy_id_of(task_id: str) -> str:

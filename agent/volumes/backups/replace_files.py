@@ -13,7 +13,7 @@ import stat
 from pathlib import Path
 
 from nomadpy.runtime import libc
-from nomadpy.runtime.atomic_file import sync_path
+from nomadpy.runtime.files.atomic_file import sync_path
 
 _STAGING, _MARKER = ".nomadpy-restore", ".nomadpy-restore-incomplete"
 _HOLE_BYTES, _PAGE_BYTES = 256 << 10, 4096

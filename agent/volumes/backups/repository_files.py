@@ -18,7 +18,7 @@ from nomadpy.agent.volumes.backups.storage_settings import ENDPOINT_VARIABLE, OU
 from nomadpy.backups.s3 import Bucket, directory_of
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.integrations.cluster_settings import CA_VARIABLE
-from nomadpy.runtime.atomic_file import sync_path
+from nomadpy.runtime.files.atomic_file import sync_path
 
 SET_ASIDE = "set-aside"
 """A directory in the repository that restic ignores."""

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from nomadpy.agent.drivers.supervisor.process import boot_id
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -17,7 +17,7 @@ import msgspec
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.models.nodes.volume_conflict import CopyKind, StoredCopy, VolumeConflict
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import remove_file, replace_file
+from nomadpy.runtime.files.atomic_file import remove_file, replace_file
 
 log = logs.get(__name__)
 

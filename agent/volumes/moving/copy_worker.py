@@ -15,7 +15,7 @@ from nomadpy.agent.volumes.capture.build import build_tree
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.tree import SETTLE_NS, Entry, Listing, Tree
 from nomadpy.models.nodes.volume_transfer import TransferEvent
-from nomadpy.runtime.atomic_file import sync_file_system
+from nomadpy.runtime.files.atomic_file import sync_file_system
 
 _SETTLE_ROUNDS = 4
 

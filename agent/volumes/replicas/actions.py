@@ -18,7 +18,7 @@ from nomadpy.agent.volumes.capture.tree import Entry, Tree, unique_version
 from nomadpy.agent.volumes.replicas import manifest
 from nomadpy.agent.volumes.replicas.index import Generation, Index, Promotion, Volume
 from nomadpy.agent.volumes.replicas.store import Store, copy_file, empty_directory, verify
-from nomadpy.runtime.atomic_file import sync_file_system
+from nomadpy.runtime.files.atomic_file import sync_file_system
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ import msgspec
 
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.files import opened
-from nomadpy.runtime.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 
 HOUR_NS = 3600 * 1_000_000_000
 _ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z-]{0,63}")

@@ -24,7 +24,7 @@ from nomadpy.agent.volumes.replicas.index import (
     locked,
     worth_keeping,
 )
-from nomadpy.runtime.atomic_file import sync_file_system, sync_path
+from nomadpy.runtime.files.atomic_file import sync_file_system, sync_path
 
 _KEEP_RESERVE = 0.30
 _DROP_RESERVE = 0.20

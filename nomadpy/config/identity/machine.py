@@ -11,8 +11,8 @@ from nomadpy.config.addresses import is_loopback, join_host_port, split_host_por
 from nomadpy.config.interfaces import HostNetwork, usable_address
 from nomadpy.config.model import Config
 from nomadpy.models.cluster.machines import Machine
-from nomadpy.runtime.atomic_file import ensure_file
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import ensure_file
 
 RECORD_FILE = "machine.json"
 QUARANTINE_FILE = "copy-of"

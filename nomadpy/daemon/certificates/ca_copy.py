@@ -15,7 +15,7 @@ import msgspec
 
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import NODE_AUTHORITY
 

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from nomadpy.pki.tls import TLSMaterial
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -13,8 +13,8 @@ from nomadpy.pki.issuing import read_pem
 from nomadpy.pki.rotation import issued_by
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -28,12 +28,12 @@ from nomadpy.rpc.methods import trust
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError, UnsupportedError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_owner import OneForEach
+from nomadpy.runtime.files.atomic_file import replace_file
 
 log = logs.get(__name__)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from nomadpy.config.model import Config
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.rotating_file import RotatingFile
+from nomadpy.runtime.files.rotating_file import RotatingFile
 
 DEFAULT_NAME = "nomad.log"
 

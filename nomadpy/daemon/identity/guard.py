@@ -24,10 +24,10 @@ from nomadpy.rpc.revocation_gate import GatedNetwork
 from nomadpy.rpc.tls_network import TLSNetwork
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.data_dir_lock import lock_data_dir
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.ticks import next_tick
+from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 
 log = logs.get(__name__)
 

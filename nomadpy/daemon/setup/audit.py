@@ -15,7 +15,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.rotating_file import RotatingFile
+from nomadpy.runtime.files.rotating_file import RotatingFile
 
 log = logs.get(__name__)
 

@@ -29,10 +29,10 @@ from nomadpy.raft.storage.reserve import ReservingFiles
 from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.rpc.tls_network import TLSNetwork
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.runtime.metrics import Registry
 
 log = logs.get(__name__)

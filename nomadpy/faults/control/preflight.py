@@ -13,7 +13,7 @@ from nomadpy.config.model import Config
 from nomadpy.faults.injector.instructions import AgentProcess, Order
 from nomadpy.faults.injector.iptables_rules import program_for
 from nomadpy.models.faults import KINDS
-from nomadpy.runtime.data_dir_lock import LOCK_FILE
+from nomadpy.runtime.files.data_dir_lock import LOCK_FILE
 
 _CAP_NET_ADMIN = 1 << 12
 

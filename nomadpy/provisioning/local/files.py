@@ -11,8 +11,8 @@ from nomadpy.config.load import load
 from nomadpy.config.validation import check_tls
 from nomadpy.pki.requests import Names, new_key
 from nomadpy.provisioning.local.machine import Machine
-from nomadpy.runtime.atomic_file import replace_file, sync_path
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 
 
 def make_folders(machine: Machine) -> None:

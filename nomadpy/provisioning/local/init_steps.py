@@ -36,10 +36,10 @@ from nomadpy.provisioning.local.plan import Plan, warn_of_ignored_flags
 from nomadpy.provisioning.local.preflight import preflight
 from nomadpy.provisioning.local.service import running
 from nomadpy.provisioning.progress import Progress
-from nomadpy.runtime.atomic_file import remove_file
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.atomic_file import remove_file
 
 if TYPE_CHECKING:
     from nomadpy.provisioning.local.restoring import Backup

@@ -44,7 +44,7 @@ from nomadpy.provisioning.local.membership import (
 from nomadpy.provisioning.local.plan import Plan, warn_of_ignored_flags
 from nomadpy.provisioning.local.preflight import preflight
 from nomadpy.provisioning.progress import Progress
-from nomadpy.runtime.atomic_file import remove_file
+from nomadpy.runtime.files.atomic_file import remove_file
 
 RECONNECT_S = 10.0
 """How long a member gets to reach the cluster on its own before it enrolls again."""

@@ -18,8 +18,8 @@ from nomadpy.config.load import load
 from nomadpy.provisioning.local.machine import Machine
 from nomadpy.provisioning.local.units import USER, unit
 from nomadpy.runtime import programs
-from nomadpy.runtime.atomic_file import replace_file, sync_path
-from nomadpy.runtime.data_dir_lock import LOCK_FILE, is_locked
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.data_dir_lock import LOCK_FILE, is_locked
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 SYSTEMD = Path("/run/systemd/system")

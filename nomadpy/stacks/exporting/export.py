@@ -21,8 +21,8 @@ from nomadpy.api_client.routes.volumes import volume_details
 from nomadpy.api_client.settings import format_command
 from nomadpy.importers.model import slug
 from nomadpy.models.nodes.volume_transfer import TransferEvent
-from nomadpy.runtime.atomic_file import replace_file, sync_path
 from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 from nomadpy.runtime.printable import each_line, one_line, size
 from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.data_changes import written_files

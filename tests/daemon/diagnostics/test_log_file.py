@@ -13,7 +13,7 @@ from nomadpy.daemon.diagnostics.log_file import LogFile, log_path, open_log_file
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError
-from nomadpy.runtime.rotating_file import RotatingFile
+from nomadpy.runtime.files.rotating_file import RotatingFile
 from tests.support.agent_process import AgentProcess
 
 

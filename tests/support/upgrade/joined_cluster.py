@@ -15,7 +15,7 @@ from jepsen_style.fixtures.release import extract
 
 from nomadpy.demo.client import ApiClient
 from nomadpy.demo.leftovers import end_processes_of, remove_folder
-from nomadpy.runtime.data_dir_lock import is_locked
+from nomadpy.runtime.files.data_dir_lock import is_locked
 from tests.support.waiting import wait
 
 CHECKOUT = Path(__file__).parents[3]

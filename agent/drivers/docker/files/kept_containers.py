@@ -22,7 +22,7 @@ from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX
 from nomadpy.agent.drivers.docker.storage import is_anonymous
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import ensure_file
+from nomadpy.runtime.files.atomic_file import ensure_file
 
 log = logs.get(__name__)
 

@@ -23,7 +23,7 @@ from nomadpy.agent.drivers.docker.container_config.mounts import volume_target
 from nomadpy.agent.drivers.docker.engine import DockerEngine
 from nomadpy.agent.drivers.docker.volume_options import bind_volume
 from nomadpy.runtime import libc
-from nomadpy.runtime.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 
 __all__ = ["Seeder"]
 

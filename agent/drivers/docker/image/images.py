@@ -40,9 +40,9 @@ from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
 from nomadpy.models.images import PREFIX, LoadPlan, parse_reference
 from nomadpy.models.registries import is_rejection, parse_image
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import NomadError, NotFoundError
+from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)

@@ -21,8 +21,8 @@ from nomadpy.agent.drivers.docker.engine import DockerEngine, EngineError
 from nomadpy.agent.drivers.docker.policy import LABEL_PREFIX
 from nomadpy.agent.drivers.supervisor import process
 from nomadpy.runtime import logs
-from nomadpy.runtime.atomic_file import replace_file, sync_file_system
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.files.atomic_file import replace_file, sync_file_system
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)

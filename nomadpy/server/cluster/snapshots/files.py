@@ -18,8 +18,8 @@ from typing import IO
 
 from nomadpy.backups.encryption import BackupKeys, encrypt_for, new_key, recipient_of
 from nomadpy.models.gotime import from_ns
-from nomadpy.runtime.atomic_file import sync_path
 from nomadpy.runtime.errors import CorruptionError
+from nomadpy.runtime.files.atomic_file import sync_path
 from nomadpy.server.kernel.core import Core
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive

@@ -1,0 +1,1 @@
+"""Checking for, replacing, rotating and locking files."""
