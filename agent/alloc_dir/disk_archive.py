@@ -24,6 +24,7 @@ import msgspec
 from nomadpy.agent.alloc_dir.safe_directories import remove_tree
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError
+from nomadpy.runtime.files.presence import is_dir
 
 CHUNK_BYTES = 256 * 1024
 MAX_ENTRIES = 1_000_000
@@ -80,7 +81,7 @@ def is_end(chunk: bytes) -> bool:
 def _chunks(root: Path, tops: list[str]) -> Iterator[bytes]:
     for top in tops:
         base = root / top
-        if base.is_symlink() or base.parent.is_symlink() or not base.is_dir():
+        if base.is_symlink() or base.parent.is_symlink() or not is_dir(base):
             continue
         for directory, directories, files, handle in os.fwalk(base, follow_symlinks=False):
             relative = os.fsencode(os.path.relpath(directory, root))
@@ -170,7 +171,7 @@ class Unpacker:
             for top in self._top_dirs:
                 source = self._staging_dir.joinpath(*map(os.fsdecode, top))
                 target = self._root.joinpath(*map(os.fsdecode, top))
-                if not source.is_dir():
+                if not is_dir(source):
                     continue
                 target.parent.mkdir(mode=0o777, exist_ok=True)
                 if target.is_dir():

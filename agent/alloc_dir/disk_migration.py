@@ -26,6 +26,7 @@ from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DeadlineError, DefiniteError, NomadError, NotFoundError
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -166,7 +167,7 @@ def _mark_sent(root: Path) -> None:
 
 def was_sent(root: Path) -> bool:
     """Return whether another node has fetched the whole disk in this allocation directory. Blocks."""
-    return (root / STATE_DIR / _SENT).exists()
+    return exists(root / STATE_DIR / _SENT)
 
 
 async def _receive(stream: Stream, unpacker: Unpacker) -> None:

@@ -18,6 +18,7 @@ from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.files.presence import exists
 
 INPUTS = f"{SHARED}/run-inputs"
 OUTPUTS = f"{SHARED}/run-outputs"
@@ -49,12 +50,12 @@ def mark(root: Path, marker: str) -> None:
 
 def is_marked(root: Path, marker: str) -> bool:
     """Whether `mark` was called since the host booted. Raises OSError."""
-    return (root / marker).exists() and (root / marker).read_bytes() == boot_id().encode()
+    return exists(root / marker) and (root / marker).read_bytes() == boot_id().encode()
 
 
 def predates_boot(root: Path) -> bool:
     """Whether the host has restarted since the allocation's last task started. Raises OSError."""
-    return (root / STARTED).exists() and not is_marked(root, STARTED)
+    return exists(root / STARTED) and not is_marked(root, STARTED)
 
 
 def note_start(root: Path) -> None:
@@ -72,7 +73,7 @@ def note_no_outputs(root: Path) -> None:
 
 def may_have_outputs(root: Path) -> bool:
     """Whether `note_start` was called after the last `note_no_outputs`. Raises OSError."""
-    return (root / _OUTPUTS_PENDING).exists()
+    return exists(root / _OUTPUTS_PENDING)
 
 
 def remove(root: Path, directory: str) -> None:
@@ -93,7 +94,7 @@ def discard_outputs(root: Path) -> None:
 
 def has_discarded_outputs(root: Path) -> bool:
     """Whether `discard_outputs` was called. Raises OSError."""
-    return (root / _DISCARDED).exists()
+    return exists(root / _DISCARDED)
 
 
 def create_input(root: Path, name: str) -> BinaryIO:

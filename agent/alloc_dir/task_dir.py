@@ -29,6 +29,7 @@ from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime import libc, logs
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
+from nomadpy.runtime.files.presence import exists, is_dir
 
 log = logs.get(__name__)
 
@@ -407,22 +408,20 @@ def _read_below(top: Path, relative: str) -> bytes | None:
 
 
 def _has_disk(root: Path, tasks: list[str]) -> bool:
-    return (root / SHARED / "data").is_dir() or any(
-        (root / task / "local").is_dir() for task in tasks
-    )
+    return is_dir(root / SHARED / "data") or any(is_dir(root / task / "local") for task in tasks)
 
 
 def _adopt(old: Path, new: Path, tasks: list[str]) -> None:
     moves = [(old / SHARED / "data", new / SHARED / "data")]
     moves += [(old / task / "local", new / task / "local") for task in tasks]
     for source, target in moves:
-        if not source.is_dir() or source.is_symlink():
+        if not is_dir(source) or source.is_symlink():
             continue
         _create_directory(new, 0o711)
         _create_directory(target.parent, 0o777)
         if target.is_dir() and not any(target.iterdir()):
             target.rmdir()
-        if not target.exists():
+        if not exists(target):
             os.rename(source, target)
 
 

@@ -21,6 +21,7 @@ from typing import IO
 
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.runtime.archives.bounded_tar import BoundedTarFile, TooManyEntriesError
+from nomadpy.runtime.files.presence import exists
 
 _CHUNK = 1 << 20
 # PowerShell 5 uses backslashes as path separators in zip archives.
@@ -166,7 +167,7 @@ class _Target:
         parent = self._root
         for part in parts[:-1]:
             parent = parent / part
-            if not parent.is_symlink() and not parent.exists():
+            if not parent.is_symlink() and not exists(parent):
                 _create_directory(parent)
             if parent.is_symlink() or not parent.is_dir():
                 raise ArtifactError(

@@ -25,6 +25,7 @@ from nomadpy.models.cluster.backup_calls import (
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import backups as methods
 from nomadpy.runtime.errors import NomadError, NotFoundError, PermissionDeniedError
+from nomadpy.runtime.files.presence import exists
 
 REPLY_WAIT_S = 10.0
 TASK_TIMEOUT_S = 6 * 3600
@@ -66,7 +67,7 @@ class PolicyTasks:
 
     async def run(self) -> None:
         """Remove what an interrupted test left, and own the tasks."""
-        if self._scratch.exists():
+        if exists(self._scratch):
             from nomadpy.agent.backups.scratch_restore import clear
 
             await clear(self._scratch)

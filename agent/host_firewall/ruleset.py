@@ -15,6 +15,7 @@ from nomadpy.agent.host_firewall.access import STATE_FILE, Access, load, owner_i
 from nomadpy.agent.host_firewall.tables import FilterTable
 from nomadpy.agent.network.plugins import search_path
 from nomadpy.agent.overlay.host import OverlayError, run
+from nomadpy.runtime.files.presence import exists
 
 _UNSUPPORTED = ("incompatible", "not supported", "does not exist")
 """Errors that mean that the kernel lacks a backend or address family, or that only `nft` can read the table."""
@@ -69,7 +70,7 @@ class Ruleset:
         legacy, modern = f"{family}tables-legacy", f"{family}tables-nft"
         # Listing a legacy table would create it.
         names = Path(f"/proc/thread-self/net/{family}_tables_names")
-        if names.exists() and "filter" in names.read_text().split() and _is_installed(legacy):
+        if exists(names) and "filter" in names.read_text().split() and _is_installed(legacy):
             self.has_legacy_tables = True
             self._add(self.iptables, lambda: [iptables.read(legacy)])
         if not _is_installed(modern) and not _is_installed(legacy):
@@ -91,7 +92,7 @@ class Ruleset:
 
 def remove_exceptions(state_dir: Path) -> bool:
     """Remove the exceptions of the agent with this state directory. Returns whether it had any."""
-    if not (state_dir / STATE_FILE).exists():
+    if not exists(state_dir / STATE_FILE):
         return False
     ruleset = Ruleset()
     removed = bool(ruleset.reconcile(owner_id(state_dir), Access()))

@@ -41,6 +41,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.ticks import until_tick_s
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.programs import replaced_files
 
 if TYPE_CHECKING:
@@ -107,7 +108,7 @@ class IngressController:
         self._is_drained = False
         self._is_excluded = False
         self._floating: FloatingIp | None = None
-        if settings.floating_ip or (haproxy.directory / KEEPALIVED_CONFIG).exists():
+        if settings.floating_ip or exists(haproxy.directory / KEEPALIVED_CONFIG):
             from nomadpy.agent.ingress import floating_ip
 
             self._floating = floating_ip.FloatingIp(

@@ -26,6 +26,7 @@ from nomadpy.agent.ingress.workers import Workers
 from nomadpy.agent.protection.share import host_memory_mb
 from nomadpy.runtime import programs
 from nomadpy.runtime.files.atomic_file import ensure_file, replace_file, sync_path
+from nomadpy.runtime.files.presence import exists
 
 OLDEST = (2, 6)
 """The first version that adds servers without a reload."""
@@ -100,7 +101,7 @@ class Haproxy:
     @property
     def is_configured(self) -> bool:
         """Whether it should be running."""
-        return (self.directory / CONFIG).exists()
+        return exists(self.directory / CONFIG)
 
     def bound(self) -> set[Place]:
         """Return the addresses and ports in the installed configuration. Blocking."""

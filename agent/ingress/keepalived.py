@@ -20,6 +20,7 @@ from nomadpy.agent.ingress.settings import KEEPALIVED_CONFIG
 from nomadpy.agent.overlay import host
 from nomadpy.config.interfaces import FLOATING_LABEL
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.programs import replaced_files
 
 _WAIT_S = 10.0
@@ -92,7 +93,7 @@ class Keepalived:
 
     def installed(self) -> str:
         """Return the configuration on disk, or "" if keepalived should not be running."""
-        return self._config.read_text() if self._config.exists() else ""
+        return self._config.read_text() if exists(self._config) else ""
 
     def source(self, floating_ip: str) -> str:
         """Return this node's own address in the installed configuration, or "" unless that is for this floating IP."""
@@ -112,7 +113,7 @@ class Keepalived:
     async def apply(self, text: str) -> None:
         """Run with this configuration. A reload keeps the address."""
         index = str(socket.if_nametoindex(re.findall(r"\n  interface (\S+)", text)[0]))
-        if not self._interface_file.exists() or self._interface_file.read_text() != index:
+        if not exists(self._interface_file) or self._interface_file.read_text() != index:
             # After its interface is re-created, keepalived stays a standby, even with `dynamic_interfaces`.
             await self.release()
             await asyncio.to_thread(replace_file, self._interface_file, index.encode(), 0o600)
@@ -123,7 +124,7 @@ class Keepalived:
                 os.kill(process.pid, signal.SIGHUP)
         if process is None:
             await self._start()
-        elif self._log.exists() and self._log.stat().st_size > _MAX_LOG_BYTES:
+        elif exists(self._log) and self._log.stat().st_size > _MAX_LOG_BYTES:
             os.truncate(self._log, 0)
 
     async def stop(self) -> None:

@@ -25,6 +25,7 @@ from nomadpy.agent.overlay.membership import BRIDGE, VXLAN, WIREGUARD, Member, c
 from nomadpy.agent.overlay.peers import Change
 from nomadpy.models.network.overlay import VXLAN_PORT, WIREGUARD_PORT, NodeSubnet
 from nomadpy.runtime import logs
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -184,7 +185,7 @@ def has_allocations() -> bool:
 def remove(run_dir: str, firewall: Firewall, directory: Path) -> bool:
     """Remove what the stopped agent with this state directory left on the host. Returns whether there was anything."""
     lock = _lock_path(run_dir)
-    if not directory.is_dir() or not lock.exists():
+    if not directory.is_dir() or not exists(lock):
         return False
     with lock.open("ab") as file:
         try:
@@ -252,7 +253,7 @@ def _ensure_tunnels(member: Member, address: str) -> None:
     if VXLAN in member.tunnels:
         # The rules that check a packet's sender cover only IPv4.
         switch = Path(f"/proc/sys/net/ipv6/conf/{VXLAN}/disable_ipv6")
-        if switch.exists():
+        if exists(switch):
             switch.write_text("1")
 
 

@@ -30,6 +30,7 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -89,7 +90,7 @@ class PerimeterGuard:
         self._end_with_agent = end_with_agent
         self._saved = _read(self._path)
         self._state = self._saved or _State()
-        self._may_have_rules = self._path.exists()
+        self._may_have_rules = exists(self._path)
         self._applied: tuple[_State, TaskInterfaces] | None = None
         self._assigned: Collection[str] = ()
         self._index, self._mark = 0, ""

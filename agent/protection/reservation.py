@@ -9,6 +9,7 @@ from pathlib import Path
 from nomadpy.agent.protection.share import Share
 from nomadpy.runtime import logs
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -25,7 +26,7 @@ class Reservation:
     ) -> None:
         self.share, self.is_active, self.obstacle = share, False, ""
         self._file, self._enforce = state_dir / "memory-reservation", enforce
-        self._stored = self._file.read_bytes() if self._file.exists() else b""
+        self._stored = self._file.read_bytes() if exists(self._file) else b""
         self._fits_since_s: float | None = None
 
     async def update(self, now_s: float, reserved_mb: int, used_mb: float) -> None:

@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 import psutil
 
+from nomadpy.runtime.files.presence import exists
+
 LOW_MB = 48
 """With less available memory than this, the kernel evicts the code of running programs, and the host stalls."""
 SMALL_HOST_MB = 2048
@@ -68,7 +70,7 @@ def disable_huge_pages() -> bool:
 
     The kernel holds back about 120 MiB for them. A choice on its command line wins.
     """
-    if host_memory_mb() > SMALL_HOST_MB or not _HUGE_PAGES.exists():
+    if host_memory_mb() > SMALL_HOST_MB or not exists(_HUGE_PAGES):
         return False
     is_chosen = b"transparent_hugepage=" in _KERNEL_OPTIONS.read_bytes()
     if is_chosen or b"[never]" in _HUGE_PAGES.read_bytes():

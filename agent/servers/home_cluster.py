@@ -15,6 +15,7 @@ import msgspec
 from nomadpy.agent.state.local_database import DamagedError, opened
 from nomadpy.agent.state.local_state import LocalState
 from nomadpy.runtime import logs
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -22,7 +23,7 @@ log = logs.get(__name__)
 def stored_cluster_id(state_dir: Path) -> str | None:
     """Read the cluster ID of a client, even while it runs. Returns None without a database, and "" if the ID is unknown."""
     file = state_dir / "client.db"
-    if not file.exists():
+    if not exists(file):
         return None
     try:
         with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as database:

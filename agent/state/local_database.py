@@ -15,6 +15,7 @@ from pathlib import Path
 import google_crc32c
 
 from nomadpy.runtime import logs
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -81,14 +82,14 @@ def open_or_replace(path: Path, check: Check) -> sqlite3.Connection:
     if fs_stats.f_blocks and fs_stats.f_bfree * fs_stats.f_frsize < _MIN_FREE_BYTES:
         # Running tasks could be restored, but new ones could not be recorded.
         raise OSError(f"{path}: no space left on its disk. {_ADVICE}")
-    before = {file for file in _files(path) if file.exists()}
+    before = {file for file in _files(path) if exists(file)}
     try:
         return _open(path, check)
     except sqlite3.Error as cause:
         if not _is_corruption(cause):
             for file in set(_files(path)) - before:
                 # This attempt created it and left it empty; the WAL index is rebuilt anyway.
-                if file.exists() and (file.suffix.endswith("-shm") or file.stat().st_size == 0):
+                if exists(file) and (file.suffix.endswith("-shm") or file.stat().st_size == 0):
                     file.unlink()
             raise OSError(_open_error(path, cause)) from cause
         _quarantine(path, cause)
@@ -132,7 +133,7 @@ def _files(path: Path) -> list[Path]:
 
 
 def _open(path: Path, check: Check) -> sqlite3.Connection:
-    existed = path.exists()
+    existed = exists(path)
     database = sqlite3.connect(path, timeout=2.0, isolation_level=None, check_same_thread=False)
     try:
         # The file holds the node's secret.

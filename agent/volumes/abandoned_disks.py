@@ -18,6 +18,7 @@ from nomadpy.models.nodes.volume_backup import ABANDONED, VolumeCopy
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.presence import is_dir
 
 log = logs.get(__name__)
 
@@ -63,5 +64,5 @@ def _unclaimed_parts(alloc: Allocation, root: Path) -> list[Path]:
     return [
         part
         for part in parts
-        if (root / part).is_dir() and not (root / part).is_symlink() and os.listdir(root / part)
+        if is_dir(root / part) and not (root / part).is_symlink() and os.listdir(root / part)
     ]

@@ -29,6 +29,7 @@ from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN, is_chaos_preview_jo
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError
 from nomadpy.runtime.files.atomic_file import sync_path
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.programs import start_async
 
 log = logs.get(__name__)
@@ -426,7 +427,7 @@ def _find(path: Path, _parameters: MkdirParameters) -> None:
 def _remove(volumes_dir: Path, volume_id: str) -> None:
     """Rename the directory first, so that deletion is atomic. `leftovers` finds any deletion that a crash interrupted."""
     trash_path = volumes_dir / _REMOVED / volume_id
-    if trash_path.exists():
+    if exists(trash_path):
         remove_tree(trash_path)
     try:
         (volumes_dir / volume_id).lstat()

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 from nomadpy.runtime import libc, programs
+from nomadpy.runtime.files.presence import exists
 
 SIZE_BYTES = 10 << 30
 _BLOCK_BYTES = 1024
@@ -58,7 +59,7 @@ class PreviewDisk:
 
     def format(self) -> None:
         """Create the sparse image, unless it exists."""
-        if self._image.exists():
+        if exists(self._image):
             return
         partial = self._image.with_suffix(".new")
         partial.touch(mode=0o600)
@@ -70,7 +71,7 @@ class PreviewDisk:
 
     def power_on(self) -> None:
         """Mount the image, which replays its journal. This also finishes a cut that a crash interrupted."""
-        if self._cut_marker.exists():
+        if exists(self._cut_marker):
             self.power_off()
         if self._mount_point.is_mount():
             return
@@ -107,7 +108,7 @@ class PreviewDisk:
             backing = Path(
                 f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file"
             )
-            if not (backing.exists() and self._image.samefile(backing.read_text().rstrip("\n"))):
+            if not (exists(backing) and self._image.samefile(backing.read_text().rstrip("\n"))):
                 raise OSError(f"{self._mount_point} is not a mount of the preview's disk image")
             yield descriptor
         finally:

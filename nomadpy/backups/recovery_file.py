@@ -20,6 +20,7 @@ from nomadpy.hcl.text_files import read_text
 from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 VERSION = 2
 """Only a file with rotated keys has version 2, so that earlier releases still read the others."""
@@ -100,7 +101,7 @@ def _rejection(storage: Storage) -> str:
 
 def write(path: Path, recovery: RecoveryFile) -> None:
     """Write the file for its owner only. No key in an existing file is ever lost. Raises ConfigError."""
-    if path.exists():
+    if exists(path):
         existing = read(path)
         if not recovery.keys.includes(existing.keys):
             if existing.is_unconfirmed:

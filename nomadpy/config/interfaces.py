@@ -31,6 +31,7 @@ from nomadpy.config.addresses import (
 from nomadpy.config.model import Config
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 RECORD_FILE = "advertised-interface"
 MAX_CERTIFICATE_ADDRESSES = 32
@@ -101,7 +102,7 @@ class HostNetwork(NamedTuple):
     def record(self) -> None:
         """Keep the preferred interface for later starts, unless one is recorded. Raises OSError."""
         path = Path(self.config.data_dir, RECORD_FILE)
-        if not path.exists() or not path.stat().st_size:
+        if not exists(path) or not path.stat().st_size:
             replace_file(path, f"{self.preferred}\n".encode(), 0o644)
 
 
@@ -229,7 +230,7 @@ def _previous_interface(config: Config, interfaces: Interfaces) -> str:
     else:
         # A bridge is recorded only on a host that had nothing better. Such a client should move on.
         return "" if is_host_local(recorded) and not config.server.enabled else recorded
-    if Path(config.server.data_dir, "raft").exists() or Path(config.client.state_dir).exists():
+    if exists(Path(config.server.data_dir, "raft")) or exists(config.client.state_dir):
         # Releases without the record advertise the first private address.
         return next((n for n in interfaces if first_private_address({n: interfaces[n]})), "")
     return ""

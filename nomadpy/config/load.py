@@ -29,6 +29,7 @@ from nomadpy.hcl.config_parser import read_either
 from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.presence import exists, is_file
 
 __all__ = ["check_tls", "load", "load_text", "network_interfaces", "read_paths", "unused_settings"]
 
@@ -93,7 +94,7 @@ def read_paths(paths: Sequence[str], planned: Mapping[Path, str] | None = None) 
     parsed, planned = ParsedSettings(), planned or {}
     for path in paths:
         unwritten = {file for file in planned if Path(path) in (file, file.parent)}
-        written = _files(path) if not unwritten or Path(path).exists() else []
+        written = _files(path) if not unwritten or exists(path) else []
         for file in sorted({*written, *unwritten}, key=lambda entry: entry.name):
             parsed.merge(_parse(planned[file], str(file)) if file in planned else _read(file))
     return parsed
@@ -152,14 +153,14 @@ def _loopback() -> str:
 def _files(path: str) -> list[Path]:
     """Return the path itself, or the files directly inside a directory, sorted by name."""
     location = Path(path)
-    if not location.exists():
+    if not exists(location):
         raise ConfigError(f"configuration file or directory {path!r} does not exist")
     if not location.is_dir():
         return [location]
     return [
         entry
         for entry in sorted(location.iterdir(), key=lambda entry: entry.name)
-        if entry.suffix in (".hcl", ".json") and entry.is_file() and not _temporary(entry.name)
+        if entry.suffix in (".hcl", ".json") and is_file(entry) and not _temporary(entry.name)
     ]
 
 

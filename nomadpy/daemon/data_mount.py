@@ -9,6 +9,7 @@ import psutil
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.files.atomic_file import ensure_file, remove_file
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -18,7 +19,7 @@ RECORDS = Path("/var/lib")
 
 def require_link_target(data_dir: Path) -> None:
     """Raise ConfigError if the directory is a dangling symlink."""
-    if data_dir.is_symlink() and not data_dir.exists():
+    if data_dir.is_symlink() and not exists(data_dir):
         raise ConfigError(
             f"data_dir {data_dir} is a link to {data_dir.readlink()}, which does not exist. Mount its disk"
         )
@@ -29,7 +30,7 @@ def require_data_mount(data_dir: Path, service: str) -> None:
     record = RECORDS / f"{service.removesuffix('.service')}-data-mount"
     mounted = {Path(mount.mountpoint) for mount in psutil.disk_partitions(all=True)}
     directory = data_dir.resolve()
-    if record.exists():
+    if exists(record):
         expected = Path(record.read_text().removesuffix("\n"))
         if directory.is_relative_to(expected) and expected not in mounted:
             raise ConfigError(

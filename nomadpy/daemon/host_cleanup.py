@@ -48,6 +48,7 @@ from nomadpy.runtime import programs
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError, DefiniteError
 from nomadpy.runtime.files.data_dir_lock import is_locked, lock_data_dir
+from nomadpy.runtime.files.presence import exists
 
 _COMMAND_TIMEOUT_S = 60.0
 _LEASES = "/var/lib/cni/networks"
@@ -144,7 +145,7 @@ def _remove_networks(
         if (record := networks.noted(alloc_id)) is not None:
             networks.remove(record)
             report(f"Removed the network of allocation {alloc_id[:8]}")
-    if (state_dir / PERIMETER_FILE).exists():
+    if exists(state_dir / PERIMETER_FILE):
         with contextlib.closing(PerimeterKernel(state_dir, settings.run_dir)) as perimeter:
             perimeter.load(None)
         (state_dir / PERIMETER_FILE).unlink()

@@ -21,6 +21,7 @@ from nomadpy.agent.protection.share import Share, disable_huge_pages, limit_dirt
 from nomadpy.runtime import logs, programs
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -130,7 +131,7 @@ def start_tasks_unit(service: str, alloc_dir: str) -> None:
         "Delegate=yes",
     )
     try:
-        if not _slice_file().exists():
+        if not exists(_slice_file()):
             _slice_file().write_text(_SLICE, encoding="ascii")
             _run("systemctl", "daemon-reload")
         if _run("systemctl", "show", "--property=LoadState", "--value", unit) == "loaded":
@@ -175,7 +176,7 @@ def _write_limits(share: Share | None) -> None:
     for unit, settings in texts.items():
         file = Path(cgroups.RUNTIME_UNITS, f"{unit}.d", "00-nomadpy.conf")
         text = f"[Slice]\n{settings}\n" if settings else ""
-        if text == (file.read_text(encoding="ascii") if file.exists() else ""):
+        if text == (file.read_text(encoding="ascii") if exists(file) else ""):
             continue
         has_changed = True
         if text:
@@ -204,7 +205,7 @@ def stop_tasks_units(alloc_dir: str) -> None:
         users = _run(
             "systemctl", "show", "--property=RequiredBy", "--value", cgroups.DEFAULT_PARENT
         )
-        if not users and _slice_file().exists():
+        if not users and exists(_slice_file()):
             _run("systemctl", "stop", cgroups.DEFAULT_PARENT)
             _slice_file().unlink()
             _remove_drop_ins()

@@ -164,7 +164,7 @@ class Tour:
         api = self._cluster.api(home)
         line = self._first_log_line(api, alloc)
         pid = int(line.split()[1])
-        alive = Path(f"/proc/{pid}").exists()
+        alive = os.path.exists(f"/proc/{pid}")
         return f"pid {pid}" if alive else f"pid {pid} is gone"
 
     def farewell(self) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.demo.client import until
+from nomadpy.runtime.files.presence import exists
 
 DEFAULT_SOCKET = "/var/run/docker.sock"
 IMAGE = "nomadpy/busybox:local"
@@ -122,7 +123,7 @@ def make_image(docker: Docker, tag: str = IMAGE) -> str:
     Raises DockerUnavailableError if there is no static busybox.
     """
     busybox = Path(BUSYBOX)
-    if not busybox.exists():
+    if not exists(busybox):
         raise DockerUnavailableError(f"{BUSYBOX} is missing (Debian: busybox-static)")
     client = docker.client()
     try:
@@ -151,7 +152,7 @@ def _responds(endpoint: str) -> bool:
     import docker
     import requests
 
-    if endpoint.startswith("unix://") and not Path(endpoint.removeprefix("unix://")).exists():
+    if endpoint.startswith("unix://") and not exists(endpoint.removeprefix("unix://")):
         return False
     client: Any = None
     try:

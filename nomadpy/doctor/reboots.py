@@ -6,6 +6,8 @@ import os
 import re
 from pathlib import Path
 
+from nomadpy.runtime.files.presence import exists
+
 
 def reboot_reason(root: Path = Path("/"), running: str = "") -> str:
     """Return why the host needs a reboot, or "". running: the kernel release, by default this host's."""
@@ -15,7 +17,7 @@ def reboot_reason(root: Path = Path("/"), running: str = "") -> str:
     candidates = [release for release in installed if _flavor(release) == _flavor(running)]
     if (newest := max([running, *candidates], key=_version)) != running:
         return f"kernel {newest} is installed, but {running} is running"
-    return "updated packages require it" if (root / "run/reboot-required").exists() else ""
+    return "updated packages require it" if exists(root / "run/reboot-required") else ""
 
 
 def _flavor(release: str) -> list[str]:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from nomadpy.runtime.descriptors import open_fd
+from nomadpy.runtime.files.presence import exists
 
 CONTROLLERS = ("cpu", "memory", "pids")
 PERIOD_US = 100_000
@@ -154,7 +155,7 @@ class NewGroup(Group):
 
     def _forbid_swap(self) -> None:
         swap = self._directory / "memory.swap.max"
-        if swap.exists():
+        if exists(swap):
             _write(swap, 0)
 
 

@@ -36,6 +36,7 @@ from nomadpy.pki.keyring import load_key_file
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.presence import exists
 
 PATH = "/v1/backup"
 _SHOWN_ITEMS = 4
@@ -165,7 +166,7 @@ class RecoveryTarget:
     def __init__(self, cluster_id: str, path: str = "", keyring_file: str = "") -> None:
         self.path = Path(path) if path else default_recovery_path(cluster_id)
         try:
-            self.existing = recovery_file.read(self.path) if self.path.exists() else None
+            self.existing = recovery_file.read(self.path) if exists(self.path) else None
             key = load_key_file(Path(keyring_file)) if keyring_file else b""
             tempfile.TemporaryFile(dir=self.path.parent).close()
         except ConfigError as error:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from nomadpy.hcl.functions.signature import Function, FunctionError, text
 from nomadpy.hcl.values import set_of
+from nomadpy.runtime.files.presence import is_dir, is_file
 
 MAX_BYTES = 4 * 1024 * 1024
 """The maximum file size."""
@@ -40,17 +41,22 @@ def file_functions(folder: str) -> list[Function]:
 
     def exists(path: str) -> bool:
         resolved = absolute(path)
-        if Path(resolved).is_dir():
-            raise FunctionError(f"{resolved} is a directory, not a file")
-        return Path(resolved).is_file()
+        try:
+            if is_dir(resolved):
+                raise FunctionError(f"{resolved} is a directory, not a file")
+            return is_file(resolved)
+        except OSError as cause:
+            raise FunctionError(f"cannot check {resolved}: {cause.strerror}") from cause
 
     def matching(path: str, pattern: str) -> object:
         root = Path(absolute(path))
         if Path(pattern).is_absolute() or ".." in Path(pattern).parts:
             raise FunctionError("the pattern must not match paths outside the directory")
         try:
+            if is_dir(root):
+                os.scandir(root).close()  # glob() skips a directory that it cannot read.
             return set_of(
-                [str(match.relative_to(root)) for match in root.glob(pattern) if match.is_file()]
+                [str(match.relative_to(root)) for match in root.glob(pattern) if is_file(match)]
             )
         except (OSError, ValueError) as cause:
             raise FunctionError(f"cannot list {root}: {cause}") from cause

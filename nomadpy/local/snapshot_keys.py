@@ -24,6 +24,7 @@ from nomadpy.backups.encryption import new_key, read_keys
 from nomadpy.models.cluster.snapshot_keys import SnapshotKeyStatus
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 PATH = "/v1/operator/snapshot/keys"
 _DIRECTORY = "snapshot-keys"
@@ -84,7 +85,7 @@ def _remember(cluster_id: str, keys: Sequence[str]) -> tuple[Path, list[str]]:
         path = private_directory(_DIRECTORY) / f"{name}.key"
         with open(path.with_name("lock"), "ab") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            before = _read(path) if path.exists() else []
+            before = _read(path) if exists(path) else []
             after = list(dict.fromkeys([*keys, *before])) or [new_key()]
             if after != before:
                 _write(path, after)
@@ -167,7 +168,7 @@ def set_up(
     known = status.keys or []
     path, keys = _remember(status.cluster_id, [new_key(), *known] if rotate else known)
     if copy:
-        if copy.exists() and not set(_read(copy)) <= set(keys):
+        if exists(copy) and not set(_read(copy)) <= set(keys):
             raise CliError(f"{copy} has the keys of other snapshots. Choose another name.")
         try:
             _write(copy, keys)

@@ -33,6 +33,7 @@ from nomadpy.local import snapshot_keys
 from nomadpy.local.snapshot_keys import SavingKey
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.persistence.sharing import shareable
 
@@ -191,7 +192,7 @@ def write_redacted(contents: archive.Contents, path: Path) -> None:
 
 
 def _check_is_new(path: Path) -> None:
-    if path.exists():
+    if exists(path):
         raise CliError(f"{path} already exists. Choose another name.")
 
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.mapreduce.worker.protocol import CHUNK_BYTES, chunks_of
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.files.presence import is_file
 
 MAX_SPLITS = 10_000
 _UNPACK: dict[str, Callable[[Path], Any]] = {".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open}
@@ -53,7 +54,7 @@ def input_files(names: Iterable[str]) -> list[Path]:
 
 
 def _files_below(path: Path, visited: set[Path]) -> Iterator[Path]:
-    if path.is_file():
+    if is_file(path):
         yield path
     elif path.is_dir():
         # A symlink may point to an ancestor directory.

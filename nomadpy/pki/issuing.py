@@ -38,6 +38,7 @@ from nomadpy.pki.workload import sign_task_certificate as sign_task_certificate
 from nomadpy.pki.workload import spiffe_id as spiffe_id
 from nomadpy.runtime.errors import ConfigError, ConflictError
 from nomadpy.runtime.files.atomic_file import sync_path
+from nomadpy.runtime.files.presence import exists
 
 CERTIFICATE_DAYS = 365
 
@@ -198,7 +199,7 @@ def _alternative_names(
 
 def _reject_existing(*paths: Path) -> None:
     for path in paths:
-        if path.exists():
+        if exists(path):
             raise ConflictError(f"{path} already exists and will not be overwritten")
 
 

@@ -19,6 +19,7 @@ from nomadpy.postgres import cluster_backups
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 VARIABLE = "NOMADPY_BACKUP_PASSPHRASE"
 NONE = "none"
@@ -44,7 +45,7 @@ def _saved(name: str, location: str) -> list[str]:
     """Return the passphrases that databases with this name have had there, newest first."""
     path = _path(name, location)
     try:
-        return path.read_text().splitlines() if config_directory() and path.exists() else []
+        return path.read_text().splitlines() if config_directory() and exists(path) else []
     except (OSError, ValueError) as error:
         raise CliError(f"Cannot read the backup passphrase in {path}: {error}") from error
 

@@ -30,6 +30,7 @@ from nomadpy.postgres import job, key_rotation, lifecycle, record
 from nomadpy.postgres.sessions import member_runner
 from nomadpy.restore.journal import scoped
 from nomadpy.runtime.entropy import Entropy, SystemEntropy
+from nomadpy.runtime.files.presence import exists
 
 
 class Rotation(NamedTuple):
@@ -111,7 +112,7 @@ def start(
 def _outdated_file(target: backups.RecoveryTarget, recovery: RecoveryFile) -> Iterator[str]:
     """Name the file that `backup enable` writes by default, which can combine the former keys with a new access key."""
     path = backups.default_recovery_path(recovery.cluster_id)
-    if path.exists() and not path.samefile(target.path):
+    if exists(path) and not path.samefile(target.path):
         yield f"Delete {path}, which is an outdated recovery file."
 
 

@@ -22,6 +22,7 @@ from nomadpy.models.allocations.written_file import (
     WrittenFile,
 )
 from nomadpy.runtime.files.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.presence import exists
 
 MAX_RETURNED_BYTES = 2 << 20
 
@@ -54,7 +55,7 @@ class WritableCopy:
 
     def size(self) -> int:
         """Return its size in bytes."""
-        return self.path.stat().st_size if self.path.exists() else 0
+        return self.path.stat().st_size if exists(self.path) else 0
 
     def is_changed(self) -> bool:
         """Whether it has writes that are not saved."""

@@ -18,6 +18,7 @@ from pathlib import Path
 from nomadpy.agent.drivers.base import DriverError, TaskPaths
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 DEFAULT_IDS = range(80_000, 90_000)
 HOME = "/local"
@@ -54,7 +55,7 @@ class DynamicUsers:
         """Return the UID of the task's allocation, leasing one if needed. Blocks. Raises DriverError, OSError."""
         file = _lease_file(paths)
         with self._lock:
-            self._leases = {path: uid for path, uid in self._leases.items() if path.exists()}
+            self._leases = {path: uid for path, uid in self._leases.items() if exists(path)}
             siblings = (uid for path, uid in self._leases.items() if path.parent == file.parent)
             uid = next(siblings, None) or self._unused(str(file.parent))
             _write(file, uid)

@@ -12,6 +12,7 @@ from pathlib import Path
 from nomadpy.agent.drivers.base import DriverError
 from nomadpy.agent.resources.counters import unreclaimable_bytes
 from nomadpy.runtime.error_text import without_errno
+from nomadpy.runtime.files.presence import exists
 
 MAX_FILL = 0.95
 """The share of a lower limit that may be in use. cgroup v2 kills a task that outgrows it before it is written."""
@@ -41,7 +42,7 @@ def set_limits(folders: Sequence[str], *, limit_mb: int, reserved_mb: int) -> bo
     Raises DriverError.
     """
     cgroup = _memory_cgroup(folders)
-    is_v2 = (cgroup / _V2_LIMIT).exists()
+    is_v2 = exists(cgroup / _V2_LIMIT)
     limit = limit_mb * _MIB or math.inf
     try:
         current = _read(cgroup / (_V2_LIMIT if is_v2 else _V1_LIMIT))
@@ -61,7 +62,7 @@ def set_limits(folders: Sequence[str], *, limit_mb: int, reserved_mb: int) -> bo
 
 def _memory_cgroup(folders: Sequence[str]) -> Path:
     for folder in map(Path, folders):
-        if (folder / _V1_LIMIT).exists() or (folder / _V2_LIMIT).exists():
+        if exists(folder / _V1_LIMIT) or exists(folder / _V2_LIMIT):
             return folder
     raise DriverError("the agent cannot find its memory cgroup")
 
@@ -69,7 +70,7 @@ def _memory_cgroup(folders: Sequence[str]) -> Path:
 def _v1_limit_files(cgroup: Path, *, is_raised: bool) -> list[Path]:
     """The limit that includes swap may never be the lower one, which determines the order of writes."""
     memory, with_swap = cgroup / _V1_LIMIT, cgroup / "memory.memsw.limit_in_bytes"
-    if not with_swap.exists() or _read(with_swap) == math.inf:
+    if not exists(with_swap) or _read(with_swap) == math.inf:
         return [memory]
     return [with_swap, memory] if is_raised else [memory, with_swap]
 

@@ -8,6 +8,7 @@ import shutil
 from pathlib import Path
 
 from nomadpy.agent.drivers.base import DriverError
+from nomadpy.runtime.files.presence import exists
 
 _MAX_RELEASE_BYTES = 65536
 _ENTRY = re.compile(r'^(\w+)="(.*)"\r?$', re.MULTILINE)
@@ -42,7 +43,7 @@ def attributes() -> dict[str, str]:
         runtime, vm = "OpenJDK Runtime Environment", "Eclipse OpenJ9 VM"
     else:
         runtime, vm = "OpenJDK Runtime Environment", "OpenJDK 64-Bit Server VM"
-    sharing = ", sharing" if (home / "lib/server/classes.jsa").exists() else ""
+    sharing = ", sharing" if exists(home / "lib/server/classes.jsa") else ""
     return {
         "driver.java.version": version,
         "driver.java.runtime": f"{runtime} {suffix})",

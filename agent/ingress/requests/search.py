@@ -17,6 +17,7 @@ from nomadpy.models.network.requests import (
     NodeMatches,
     NodeSearchRequest,
 )
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.units import SECOND
 
 MAX_PARSED = 50_000
@@ -46,7 +47,7 @@ def search(paths: Sequence[Path], query: NodeSearchRequest) -> NodeMatches:
         if 0 < oldest_ns < query.after_ns - _DISORDER_NS:
             return NodeMatches(requests=tuple(matches))
     return NodeMatches(
-        requests=tuple(matches), complete_since_ns=oldest_ns if paths[-1].exists() else 0
+        requests=tuple(matches), complete_since_ns=oldest_ns if exists(paths[-1]) else 0
     )
 
 

@@ -14,6 +14,7 @@ from nomadpy.agent.volumes.capture import files
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.mapping import MappedCopy, fits_in_memory
 from nomadpy.agent.volumes.capture.tree import SETTLE_NS, Entry, Tree, key_of, unique_version
+from nomadpy.runtime.files.presence import exists
 
 ATTEMPTS = 4
 _MAX_TIMEOUTS = 2
@@ -68,7 +69,7 @@ class Snapshot:
         """
         listing, self._renamed = self.tree.listing, {}
         for entry in self.pending():
-            if only_new and self.staged_path(entry).exists():
+            if only_new and exists(self.staged_path(entry)):
                 continue
             with self.tree.open(entry) as source:
                 if source is None:

@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.files import opened
 from nomadpy.runtime.files.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.presence import exists
 
 HOUR_NS = 3600 * 1_000_000_000
 _ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z-]{0,63}")
@@ -104,7 +105,7 @@ class Index:
         return {
             volume_id: replica.used_bytes
             for volume_id, replica in sorted(self._read().items())
-            if self.directory_of(volume_id).exists()
+            if exists(self.directory_of(volume_id))
         }
 
     def fence(self, volumes: Sequence[Volume]) -> None:
@@ -118,7 +119,7 @@ class Index:
         """Change records atomically and durably."""
         for volume_id in volume_ids:
             self.directory_of(volume_id)
-        if not self.directory.exists():
+        if not exists(self.directory):
             self.directory.mkdir(mode=0o700, exist_ok=True)
             sync_path(self.directory.parent)
         with locked(self.directory):

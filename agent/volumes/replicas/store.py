@@ -25,6 +25,7 @@ from nomadpy.agent.volumes.replicas.index import (
     worth_keeping,
 )
 from nomadpy.runtime.files.atomic_file import sync_file_system, sync_path
+from nomadpy.runtime.files.presence import exists
 
 _KEEP_RESERVE = 0.30
 _DROP_RESERVE = 0.20
@@ -46,7 +47,7 @@ class Store:
     def opened(self) -> Iterator[None]:
         """Create and lock the directory."""
         for path in (self.directory, self.objects, self.incoming, self.history):
-            if not path.exists():
+            if not exists(path):
                 path.mkdir(mode=0o700, exist_ok=True)
                 sync_path(path.parent)
         with locked(self.directory):

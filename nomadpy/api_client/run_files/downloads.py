@@ -19,6 +19,7 @@ from nomadpy.models.jobs.run import Run, RunInstance, RunTask
 from nomadpy.models.jobs.run_files import RunFile, name_problem
 from nomadpy.models.jobs.run_outputs import subdirectories
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import size
 
 SILENCE_S = 60.0
@@ -149,7 +150,7 @@ def save_outputs(retry: Retry, run: Run, directory: Path, meter: Meter) -> list[
             with _writing(directory / prefix / file.name):
                 path = _inside(directory, prefix, file.name)
                 twin = saved.setdefault(unicodedata.normalize("NFC", str(path)).casefold(), path)
-                if twin is not path and path.exists() and path.samefile(twin):
+                if twin is not path and exists(path) and path.samefile(twin):
                     raise LocalFileError(
                         f"Cannot save {path}: this file system treats it as {twin}."
                     )

@@ -17,6 +17,7 @@ from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, clashes, name_problem
 from nomadpy.models.jobs.run_outputs import RunOutput
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.presence import is_file
 from nomadpy.runtime.printable import size
 
 CHUNK_BYTES = 256 * 1024
@@ -66,7 +67,7 @@ def _expand(name: str, source: Source) -> Iterator[Input]:
     # An empty path is not the current directory.
     size_bytes = os.stat(source).st_size
     path = Path(source)
-    if path.is_file():
+    if is_file(path):
         yield Input(name, path, size_bytes)
     elif path.is_dir():
         for child in sorted(path.iterdir()):

@@ -10,6 +10,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say
+from nomadpy.runtime.files.presence import exists
 
 _BASH = """\
 # nomadpy completion for bash. To enable it in this shell: source <(nomadpy completion bash)
@@ -88,7 +89,7 @@ def install() -> int:
     """Install completion for every shell that has a configuration file in the home directory."""
     done = []
     for shell, (settings, script) in _shell_paths().items():
-        if not (settings.parent if shell == "fish" else settings).exists():
+        if not exists(settings.parent if shell == "fish" else settings):
             continue
         _write(script, SCRIPTS[shell])
         if shell != "fish" and _MARK not in _read(settings):
@@ -108,7 +109,7 @@ def uninstall() -> int:
     """Undo `install`."""
     done = []
     for shell, (settings, script) in _shell_paths().items():
-        existed = script.exists()
+        existed = exists(script)
         if existed:
             _try_file_operation(script.unlink, script)
         text = "" if shell == "fish" else _read(settings)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -16,6 +15,7 @@ import msgspec
 from nomadpy.config.integrations.free_blocks import decode_block, setting_origin
 from nomadpy.config.model import Config
 from nomadpy.config.urls import is_web_url
+from nomadpy.runtime.files.presence import exists
 
 DEFAULT_CLUSTER = "default"
 
@@ -157,12 +157,12 @@ def _conflicts(cluster: VaultCluster, names: set[str]) -> Iterator[tuple[str, st
         )
         yield present, f"must be set together with {missing}"
     for name in ("ca_file", "ca_path", "cert_file", "key_file"):
-        if (file := getattr(cluster, name)) and not _exists(file):
-            yield name, f"{file!r} does not exist; {consequence}"
+        if (file := getattr(cluster, name)) and (problem := _file_problem(file)):
+            yield name, f"{file!r} {problem}; {consequence}"
 
 
-def _exists(file: str) -> bool:
+def _file_problem(file: str) -> str:
     try:
-        return Path(file).exists()
-    except OSError:
-        return False
+        return "" if exists(file) else "does not exist"
+    except OSError as error:
+        return f"cannot be read: {error.strerror}"

@@ -15,6 +15,7 @@ from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.files.atomic_file import replace_file
+from nomadpy.runtime.files.presence import exists
 
 log = logs.get(__name__)
 
@@ -47,7 +48,7 @@ def load_gate(data_dir: Path, certificate_file: Path, gate: PeerGate | None = No
 def save_again(data_dir: Path, gate: PeerGate) -> None:
     """Make sure that the file is current. Raises OSError."""
     path, content = data_dir / FILE, _encode(gate.bundle)
-    if not path.exists() or path.read_bytes() != content:
+    if not exists(path) or path.read_bytes() != content:
         replace_file(path, content, 0o600)
 
 

@@ -38,6 +38,7 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
     UnsupportedError,
 )
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
 from nomadpy.server.server_routing import routed_to_server
@@ -126,7 +127,7 @@ class SelfFaults:
 
     def remove_leftovers(self) -> None:
         """At startup, clean up after a fault whose process was killed along with the previous agent."""
-        if lock_path(self._data_dir, "network").exists():
+        if exists(lock_path(self._data_dir, "network")):
             with contextlib.suppress(InvalidRequestError):
                 remove_abandoned_rules(self._data_dir, self._link())
 

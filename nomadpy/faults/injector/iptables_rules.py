@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from nomadpy.faults.injector.instructions import Link, lock_path, try_lock
 from nomadpy.runtime import programs
 from nomadpy.runtime.errors import InvalidRequestError
+from nomadpy.runtime.files.presence import exists
 
 SPARED_MARK = 0x6E
 """The mark of the connections over which a fault is reported and stopped."""
@@ -90,7 +91,7 @@ class Rules:
 
     def remove_abandoned(self) -> None:
         """Remove the rules of a fault whose process was killed."""
-        if lock_path(self._data_dir, "network").exists() and (
+        if exists(lock_path(self._data_dir, "network")) and (
             lock := try_lock(self._data_dir, "network")
         ):
             with lock:

@@ -9,6 +9,7 @@ from pathlib import Path
 from nomadpy.faults.injector.instructions import Link
 from nomadpy.faults.injector.iptables_rules import COMMAND_S, program_for
 from nomadpy.runtime import libc, programs
+from nomadpy.runtime.files.presence import exists
 
 
 def enter_namespace(path: str, inode: int) -> None:
@@ -23,7 +24,7 @@ def enter_namespace(path: str, inode: int) -> None:
 def ip_versions() -> tuple[int, ...]:
     """Return 4, and also 6 if the namespace has an IPv6 address of global scope."""
     path = Path("/proc/self/net/if_inet6")
-    lines = path.read_text().splitlines() if path.exists() else []
+    lines = path.read_text().splitlines() if exists(path) else []
     return (4, 6) if any(line.split()[3] == "00" for line in lines) else (4,)
 
 

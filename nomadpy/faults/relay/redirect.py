@@ -13,6 +13,7 @@ from pathlib import Path
 from nomadpy.agent.resets.sockets import TcpSocket, list_sockets
 from nomadpy.faults.injector.namespaces import replace_rules
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
+from nomadpy.runtime.files.presence import exists
 
 QUEUE = 0x6E72
 """Below the numbers of the network faults. Only one process can read a queue, so a namespace has one relay."""
@@ -79,6 +80,6 @@ def _is_elsewhere(connection: TcpSocket) -> bool:
 def listening_ports() -> set[int]:
     """Return the TCP ports on which the namespace listens."""
     tables = (Path("/proc/self/net", name) for name in ("tcp", "tcp6"))
-    lines = (line for table in tables if table.exists() for line in table.read_text().splitlines())
+    lines = (line for table in tables if exists(table) for line in table.read_text().splitlines())
     rows = (line.split() for line in lines)
     return {int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == _LISTENING}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sys
 from collections import Counter
 from typing import TYPE_CHECKING
@@ -102,7 +103,7 @@ async def _from_relay(relay: asyncio.StreamReader, stream: Stream) -> None:
 async def _watch(target: Target) -> None:
     while True:
         await asyncio.sleep(_POLL_S)
-        if not target.exists():
+        if not os.path.exists(target):  # noqa: ASYNC240 - it is in /proc
             raise DefiniteError("the allocation's network is gone")
 
 

@@ -18,6 +18,7 @@ from nomadpy.provisioning.local.machine import CONFIG, GENERATED, Machine, confi
 from nomadpy.provisioning.local.plan import Plan
 from nomadpy.provisioning.progress import Progress
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.presence import exists, is_dir, is_file
 
 _NOMAD_STATE = ("server/raft/raft.db", "server/raft/wal", "client/state.db", "client/client-id")
 _SEPARATE_STATE = {
@@ -34,12 +35,12 @@ def adopt(requested: Machine, *, own_data_dir: bool, own_region: bool, founding:
     own_data_dir, own_region: the flag or the join token chose it. founding: for `cluster init`. Raises CliError.
     """
     directory = requested.config_dir
-    if not directory.is_dir():
+    if not is_dir(directory):
         raise CliError(
             f"Cannot adopt {directory}: it is not a directory. Pass the directory that holds the agent's .hcl or .json files."
         )
     generated = directory / CONFIG
-    if generated.is_file() and generated.read_bytes().startswith(GENERATED.encode()):
+    if is_file(generated) and generated.read_bytes().startswith(GENERATED.encode()):
         return requested
     machine = requested._replace(adopted=True)
     existing = _settings(machine)
@@ -55,7 +56,7 @@ def adopt(requested: Machine, *, own_data_dir: bool, own_region: bool, founding:
         client=machine.client or bool(_value(existing, "client.enabled")),
         region=machine.region if own_region else region,
     )
-    if machine.config_file.exists():
+    if exists(machine.config_file):
         return machine
     _check_conflicts(machine, existing, founding=founding)
     data_dir = Path(_value(existing, "data_dir") or "")
@@ -101,7 +102,7 @@ def _check_conflicts(machine: Machine, existing: ParsedSettings, *, founding: bo
             f"{existing.origins['server.bootstrap_expect']}: with bootstrap_expect = 1 this server could start a cluster of its own. "
             f"Comment it out to join, or run `nomadpy cluster init -adopt {machine.config_dir}`."
         )
-    if founding and machine.admin_file.exists() and not machine.first_start.exists():
+    if founding and exists(machine.admin_file) and not exists(machine.first_start):
         raise CliError(f"{machine.admin_file} would be overwritten. Rename it first.")
 
 

@@ -13,6 +13,7 @@ from nomadpy.pki.requests import Names, new_key
 from nomadpy.provisioning.local.machine import Machine
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.files.atomic_file import replace_file, sync_path
+from nomadpy.runtime.files.presence import exists
 
 
 def make_folders(machine: Machine) -> None:
@@ -52,7 +53,7 @@ def key_of(machine: Machine) -> bytes:
 
 def private_key(path: Path) -> bytes:
     """Return the private key in `path`, creating it if it does not exist."""
-    if not path.exists():
+    if not exists(path):
         write(path, new_key(), 0o600)
     return path.read_bytes()
 

@@ -40,6 +40,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.files.atomic_file import remove_file
+from nomadpy.runtime.files.presence import exists
 
 if TYPE_CHECKING:
     from nomadpy.provisioning.local.restoring import Backup
@@ -135,7 +136,7 @@ def _wait_for_own_node(node: Member, secret: str, progress: Progress) -> None:
 def enable_acme_here(machine: Machine, email: str, progress: Progress) -> None:
     """Like `enable_acme`, with this host's management token."""
     node = member(machine)
-    if node is None or not machine.admin_file.exists():
+    if node is None or not exists(machine.admin_file):
         raise CliError(
             f"-acme-email needs the token in {machine.admin_file}, which does not exist. Use `nomadpy cluster set`."
         )
@@ -145,11 +146,11 @@ def enable_acme_here(machine: Machine, email: str, progress: Progress) -> None:
 def _check_has_no_other_state(plan: Plan, ca: RootKey | None) -> None:
     """Raise CliError if the host has a Raft log that is not from an interrupted run of the same command."""
     machine, raft = plan.machine, raft_dir(plan.config)
-    if not (raft.exists() or running(machine)):
+    if not (exists(raft) or running(machine)):
         return
     ca_file = Path(plan.config.tls.ca_file)
-    if machine.first_start.exists() and (
-        ca is None or (ca_file.exists() and ca_file.read_bytes() == ca.ca_certificate_pem)
+    if exists(machine.first_start) and (
+        ca is None or (exists(ca_file) and ca_file.read_bytes() == ca.ca_certificate_pem)
     ):
         return
     if ca is None and plan.is_new and not running(machine):
@@ -172,7 +173,7 @@ def _check_single_server(node: Member) -> None:
 
 def _admin_secret(machine: Machine) -> str:
     """Return the token of an interrupted run, which the cluster may already know, or a new one."""
-    text = machine.admin_file.read_text() if machine.admin_file.exists() else ""
+    text = machine.admin_file.read_text() if exists(machine.admin_file) else ""
     earlier = re.search(r"^export NOMAD_TOKEN=(\S+)$", text, re.MULTILINE)
     return earlier[1] if earlier else SystemEntropy().uuid()
 
@@ -184,9 +185,9 @@ def _certify(plan: Plan, restored: RootKey | None) -> None:
     if restored is not None:
         certificate, ca_key = restored.ca_certificate_pem, restored.ca_key_pem
     else:
-        certificate = ca_file.read_bytes() if ca_file.exists() else b""
-        ca_key = machine.ca_key.read_bytes() if machine.ca_key.exists() else b""
-        has_state = raft_dir(plan.config).exists() and Path(tls.cert_file).exists()
+        certificate = ca_file.read_bytes() if exists(ca_file) else b""
+        ca_key = machine.ca_key.read_bytes() if exists(machine.ca_key) else b""
+        has_state = exists(raft_dir(plan.config)) and exists(tls.cert_file)
         if certificate and not ca_key and has_state and not plan.is_new:
             return  # The interrupted run has already moved the key into the cluster.
         try:
@@ -222,7 +223,7 @@ def _bootstrap(node: Member, secret: str) -> None:
 def _store_ca(node: Member, secret: str) -> None:
     """Store the CA key in the cluster, which encrypts it, and remove the plaintext copy."""
     key = node.machine.ca_key
-    if key.exists():
+    if exists(key):
         ca = {"Certificate": node.ca_file.read_text(), "Key": key.read_text()}
         node.client(secret).put("/v1/cluster/authority", ca, doing="storing the CA")
         remove_file(key)
@@ -295,7 +296,7 @@ def _report_rebuild_steps(node: Member, backup: Backup, secret: str, progress: P
 def update_admin_address(node: Member) -> bool:
     """Point admin.env at the host's current address, and return whether it changed."""
     file = node.machine.admin_file
-    before = file.read_text() if file.exists() else ""
+    before = file.read_text() if exists(file) else ""
     after = _ADDRESS_LINE.sub(f"export NOMAD_ADDR={shlex.quote(f'https://{node.address}')}", before)
     if after != before:
         write(file, after, 0o600)
@@ -314,7 +315,7 @@ def _resume(node: Member, progress: Progress, *, requested: Machine, as_service:
     if update_admin_address(node):
         changes.append(f"Updated the address in {machine.admin_file}.")
     report_membership(node, "a", changes, progress)
-    if machine.admin_file.exists():
+    if exists(machine.admin_file):
         progress.report(
             f"\nLog in:  . {machine.admin_file}\nTo add a host:  nomadpy cluster token create"
         )

@@ -45,6 +45,7 @@ from nomadpy.provisioning.local.plan import Plan, warn_of_ignored_flags
 from nomadpy.provisioning.local.preflight import preflight
 from nomadpy.provisioning.progress import Progress
 from nomadpy.runtime.files.atomic_file import remove_file
+from nomadpy.runtime.files.presence import exists
 
 RECONNECT_S = 10.0
 """How long a member gets to reach the cluster on its own before it enrolls again."""
@@ -85,7 +86,7 @@ def join_cluster(
             f'{config.origin("region")}This host is in region "{config.region}", but the token is for "{join_token.region}".'
         )
     ca_file = Path(config.tls.ca_file)
-    changes_ca = not plan.is_new and ca_file.exists() and not _trusts(ca_file, join_token)
+    changes_ca = not plan.is_new and exists(ca_file) and not _trusts(ca_file, join_token)
     was_rotated = changes_ca and succeeds(ca_pem, chain, ca_file.read_bytes())
     home = _home_cluster(plan) if changes_ca and not was_rotated else ""
     make_folders(machine)
@@ -207,7 +208,7 @@ def _home_cluster(plan: Plan) -> str:
 
     A cluster restored under a new CA keeps its ID. Any other cluster would stop this node's tasks.
     """
-    if plan.machine.server and raft_dir(plan.config).exists():
+    if plan.machine.server and exists(raft_dir(plan.config)):
         raise _in_another_cluster(plan)
     home = stored_cluster_id(Path(plan.config.client.state_dir))
     if home == "":
@@ -217,7 +218,7 @@ def _home_cluster(plan: Plan) -> str:
 
 def _in_another_cluster(plan: Plan) -> CliError:
     machine = plan.machine
-    if machine.server and raft_dir(plan.config).exists():
+    if machine.server and exists(raft_dir(plan.config)):
         steps = f"stop its agent, rename {raft_dir(plan.config)} to keep it"
     else:
         steps = f"drain it, stop its agent, rename {machine.config_file} to {machine.config_file.name}.old"

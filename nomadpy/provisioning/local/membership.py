@@ -24,6 +24,7 @@ from nomadpy.provisioning.progress import Progress
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.presence import exists
 
 START_S = 60.0
 PAUSE_S = 0.05
@@ -77,11 +78,11 @@ def member(machine: Machine) -> Member | None:
 
     Raises CliError if the configuration is invalid.
     """
-    if not machine.config_file.exists() or machine.first_start.exists():
+    if not exists(machine.config_file) or exists(machine.first_start):
         return None
     config = _read(machine.config_dir)
     files = (config.tls.ca_file, config.tls.cert_file, config.tls.key_file)
-    if not all(file and Path(file).exists() for file in files):
+    if not all(file and exists(file) for file in files):
         return None
     if not config.server.enabled and _has_expired(Path(config.tls.cert_file)):
         # Only a join token gets a client a new certificate. Servers sign their own.

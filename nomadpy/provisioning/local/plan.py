@@ -23,6 +23,7 @@ from nomadpy.provisioning.local.files import Addresses, write
 from nomadpy.provisioning.local.machine import Machine, configuration, defaults_text, servers_text
 from nomadpy.provisioning.progress import LOGGED, Progress
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.files.presence import exists
 
 _CHANGEABLE = (
     "node",
@@ -55,7 +56,7 @@ class Plan:
         Raises CliError if the result is invalid.
         """
         self.machine, self._servers = requested, list[str]()
-        self.is_new = not requested.config_file.exists()
+        self.is_new = not exists(requested.config_file)
         self.is_edited = False
         if self.is_new:
             text = configuration(requested)
@@ -118,7 +119,7 @@ class Plan:
 
     def write_defaults(self, settings: Mapping[str, Any]) -> None:
         """Write the cluster-wide defaults, unless the host has them or was configured without them."""
-        if not settings or not self.is_new or self.machine.defaults_file.exists():
+        if not settings or not self.is_new or exists(self.machine.defaults_file):
             return
         if self.machine.adopted:
             # An adopted file may sort before the defaults, and must still win.
@@ -128,7 +129,7 @@ class Plan:
 
 
 def _has_run(config: Config) -> bool:
-    return Path(config.server.data_dir, "raft").exists() or Path(config.client.state_dir).exists()
+    return exists(Path(config.server.data_dir, "raft")) or exists(config.client.state_dir)
 
 
 def _with_one_address(machine: Machine, network: HostNetwork) -> Machine:

@@ -20,6 +20,7 @@ from nomadpy.provisioning.local.units import USER, unit
 from nomadpy.runtime import programs
 from nomadpy.runtime.files.atomic_file import replace_file, sync_path
 from nomadpy.runtime.files.data_dir_lock import LOCK_FILE, is_locked
+from nomadpy.runtime.files.presence import exists
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 SYSTEMD = Path("/run/systemd/system")
@@ -85,10 +86,10 @@ def install(machine: Machine) -> None:
             owner = pwd.getpwnam(USER)
             share_private_files(machine.config_dir, owner.pw_uid, owner.pw_gid)
     text = unit(machine, start=program(), user=user)
-    if not UNIT.exists() or UNIT.read_text() != text:
+    if not exists(UNIT) or UNIT.read_text() != text:
         # systemd treats an empty unit, which a power failure could leave, as masked.
         replace_file(
-            UNIT, text.encode(), stat.S_IMODE(UNIT.stat().st_mode) if UNIT.exists() else 0o644
+            UNIT, text.encode(), stat.S_IMODE(UNIT.stat().st_mode) if exists(UNIT) else 0o644
         )
     _run("systemctl", "daemon-reload")
     try:
@@ -123,7 +124,7 @@ def share_private_files(config_dir: Path, uid: int, gid: int) -> None:
 
 def stop(machine: Machine, *, as_service: bool) -> None:
     """Stop the agent if it is running. Its tasks keep running. Raises CliError."""
-    if as_service and UNIT.exists():
+    if as_service and exists(UNIT):
         _run("systemctl", "stop", UNIT.name)
     if not running(machine):
         return
@@ -144,7 +145,7 @@ def stop(machine: Machine, *, as_service: bool) -> None:
 
 def restart(machine: Machine, *, as_service: bool) -> AgentProcess | None:
     """Restart the agent without changing its unit. Returns the process if it runs in the background. Raises CliError."""
-    if as_service and UNIT.exists():
+    if as_service and exists(UNIT):
         _run("systemctl", "restart", UNIT.name)
         return None
     stop(machine, as_service=False)

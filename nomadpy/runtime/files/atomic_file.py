@@ -8,6 +8,7 @@ import threading
 from pathlib import Path
 
 from nomadpy.runtime.descriptors import open_fd
+from nomadpy.runtime.files.presence import exists
 
 _ABANDONED_S = 600
 
@@ -42,7 +43,7 @@ def _write(path: Path, content: bytes, mode: int, *, fsync: bool) -> None:
                 os.fsync(file.fileno())
         temporary.replace(path)
     except OSError:
-        if temporary.exists():
+        with contextlib.suppress(OSError):
             temporary.unlink()
         raise
     if fsync:
@@ -51,7 +52,7 @@ def _write(path: Path, content: bytes, mode: int, *, fsync: bool) -> None:
 
 def ensure_file(path: Path, content: bytes, mode: int, *, fsync: bool = True) -> None:
     """Replace a file unless it has this content. That it exists proves nothing after a power cut. Raises OSError."""
-    if not path.exists() or path.read_bytes() != content:
+    if not exists(path) or path.read_bytes() != content:
         # Callers fill whole directories, so listing one for each file would take quadratic time.
         _write(path, content, mode, fsync=fsync)
 

@@ -29,6 +29,7 @@ from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
 from nomadpy.pki import mounted_files
 from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS, TreeDigest
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace
@@ -120,7 +121,7 @@ def _scan(path: str) -> tuple[Tree, str]:
     """Also return its contents. A directory with only placeholders has none, because a clone of ignored files looks like that."""
     entries, total_bytes, digest = [], 0, TreeDigest()
     try:
-        for name, file, status in _walk(path) if os.path.exists(path) else ():
+        for name, file, status in _walk(path) if exists(path) else ():
             entries.append((name, file, status))
             total_bytes += status.st_size
             if total_bytes > MAX_IMAGE_BYTES or len(entries) > MAX_ENTRIES:

@@ -29,6 +29,7 @@ from nomadpy.importers.stack_storage import StackStorage
 from nomadpy.local.hcl_job import Variables
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import each_line
 
 MAX_COPIED_ENTRIES = 100
@@ -195,9 +196,9 @@ def _load(path: str) -> bytes:
 def _list_files(directory: str) -> list[str] | None:
     """See Inputs.list_files. Links, special files and large trees are not copied."""
     paths: list[str] = []
-    pending = [directory] if os.path.lexists(directory) else []
     budget = MAX_COPIED_ENTRIES
     try:
+        pending = [directory] if exists(directory) or os.path.islink(directory) else []
         while pending:
             with os.scandir(pending.pop()) as entries:
                 for entry in entries:

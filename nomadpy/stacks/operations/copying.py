@@ -25,6 +25,7 @@ from nomadpy.models.allocations.attach import (
     NOT_IN_CONTAINER,
     CopiedEntry,
 )
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import mounts_of
 from nomadpy.stacks.one_off import Service
@@ -215,7 +216,7 @@ def _merge(source: Path, target: Path) -> None:
     for old, new in pending:
         if all(path.is_dir() and not path.is_symlink() for path in (old, new)):
             pending += [(child, new / child.name) for child in old.iterdir()]
-        elif new.exists() and not (new.is_file() or new.is_dir()):
+        elif exists(new) and not (new.is_file() or new.is_dir()):
             raise OSError(f"{new} is not a regular file")
         else:
             old.replace(new)

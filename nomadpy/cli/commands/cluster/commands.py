@@ -23,6 +23,7 @@ from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.provisioning.local.machine import ADOPTED_CONFIG, Machine, configuration, defaults_text
 from nomadpy.provisioning.progress import Progress
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.presence import exists
 
 _PRINTED = Progress(show_event)
 _SHARED = (
@@ -360,7 +361,7 @@ def _machine(call: Call, *, server: bool, client: bool, region: str, founding: b
         advertise=advertised_host(options.text("advertise")),
         public_address=public_address(options.text("public-address")),
     )
-    if adopted or (config_dir / ADOPTED_CONFIG).exists():
+    if adopted or exists(config_dir / ADOPTED_CONFIG):
         from nomadpy.provisioning.local.adoption import adopt
 
         return adopt(machine, own_data_dir=bool(data), own_region=bool(region), founding=founding)
@@ -380,7 +381,7 @@ def _show(machine: Machine, servers: Sequence[str] = ()) -> int:
     from nomadpy.provisioning.local.service import has_systemd, program, service_user
     from nomadpy.provisioning.local.units import unit
 
-    if machine.adopted or machine.config_file.exists():
+    if machine.adopted or exists(machine.config_file):
         plan = Plan(machine, _PRINTED)
         describe_adoption(plan, _PRINTED)
         machine = plan.machine

@@ -19,6 +19,7 @@ from nomadpy.local.text_input import read_file
 from nomadpy.models.network.ingress import is_valid_host
 from nomadpy.models.network.middleware import DEFINITIONS, ForwardAuth, Middleware
 from nomadpy.runtime.entropy import SystemEntropy
+from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import one_line
 
 _IMAGE = "quay.io/oauth2-proxy/oauth2-proxy:v7.15.6"
@@ -83,7 +84,7 @@ def login(call: Call) -> int:
     mode = "bridge" if requires_group_network(call.client, namespace) else ""
     job = _job(name, namespace, options, _IMAGE, mode=mode, scope=_scope(options)).text()
     outdated = _job(name, namespace, options, _OUTDATED_IMAGE).text()
-    if path.exists() and not options.on("force") and read_file(str(path)) not in (job, outdated):
+    if exists(path) and not options.on("force") and read_file(str(path)) not in (job, outdated):
         raise CliError(
             f"{path} already exists with other settings. Edit it, or replace it with -force."
         )

@@ -18,6 +18,7 @@ from nomadpy.cli.core.hints import format_command, target_flags
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_file, write_new
+from nomadpy.runtime.files.presence import is_file
 
 _TEMPLATES = "nomad/job-templates/"
 _QUERY_TIMEOUT_S = 3.0
@@ -177,7 +178,7 @@ def _files(operands: list[str], *, deep: bool) -> list[str]:
             continue
         entries = path.rglob("*") if deep else path.iterdir()
         files += sorted(
-            str(entry) for entry in entries if entry.suffix in _SUFFIXES and entry.is_file()
+            str(entry) for entry in entries if entry.suffix in _SUFFIXES and is_file(entry)
         )
     return files
 

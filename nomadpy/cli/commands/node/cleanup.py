@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
-
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many
 from nomadpy.cli.core.output import say
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.files.presence import is_dir
 
 
 @command(
@@ -35,7 +34,7 @@ def cleanup(call: Call) -> int:
 
     try:
         config = load(call.options.many("config") or ["/etc/nomadpy"], {})
-        if not config.client.enabled or not os.path.isdir(config.client.alloc_dir):
+        if not config.client.enabled or not is_dir(config.client.alloc_dir):
             say("Nothing to clean up: no client has run with this configuration.")
             return 0
         clean_up(config, say, force=call.options.on("force"))
