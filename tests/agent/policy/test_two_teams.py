@@ -1296,7 +1296,8 @@ def test_warm_workers_cannot_aim_their_node_at_a_program_on_the_host(cluster, te
         claiming = {"CPU": 20, "MemoryMB": 32, "Networks": [{"ReservedPorts": [port]}]}
         offline = {"network_mode": "none"}
         cases = {
-            "host": (shell("sleep 600"), "", "/"),
+            "host": (shell("sleep 600"), "host", "/"),
+            "unset": (shell("sleep 600"), "", "/"),
             "bridge": (shell("sleep 600"), "bridge", "/"),
             "none": (shell("sleep 600"), "none", "/"),
             "path": (shell("sleep 600"), "bridge", f"@127.0.0.1:{program.port}/"),
@@ -1319,7 +1320,7 @@ def test_warm_workers_cannot_aim_their_node_at_a_program_on_the_host(cluster, te
 
         wait(lambda: program.posts or all(map(has_given_up, accepted)), "the probes to fail")
         assert program.posts == []
-        assert accepted == ["bridge", "none"]
+        assert accepted == ["unset", "bridge", "none"]
 
 
 @pytest.fixture
