@@ -19,6 +19,7 @@ from multidict import istr
 from nomadpy.api.context import MEBIBYTE, Api
 from nomadpy.api.listener.request_parser import WholeRequest
 from nomadpy.api.messages import Request
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.jobspec.parsing.decode import decode_body
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, QueryOptions, WriteOptions
 from nomadpy.rpc.authorization import Capability
@@ -34,18 +35,6 @@ MESOS_PATH = "/api/v1/scheduler"
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-_DURATION = re.compile(r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:ns|us|µs|μs|ms|s|m|h))+")
-_DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
-_NS = {
-    "ns": 1,
-    "us": 1_000,
-    "µs": 1_000,
-    "μs": 1_000,
-    "ms": 1_000_000,
-    "s": 1_000_000_000,
-    "m": 60_000_000_000,
-    "h": 3_600_000_000_000,
-}
 IDEMPOTENCY = "idempotency_token"
 _COMMON_WRITE_PARAMETERS = frozenset({IDEMPOTENCY, "namespace", "region", "pretty"})
 _BODY_DIGEST = web.RequestKey("body_digest", str)
@@ -195,18 +184,6 @@ def go_uint(text: str) -> int | None:
     return value if value <= _MAX_UINT64 else None
 
 
-def go_duration(text: str) -> int | None:
-    """Nanoseconds of a Go duration such as 1m30s; None when it is not one."""
-    if text in ("0", "+0", "-0"):
-        return 0
-    if len(text) > 64 or not _DURATION.fullmatch(text):
-        return None
-    total = sum(float(number) * _NS[unit] for number, unit in _DURATION_PART.findall(text))
-    if total >= 1 << 63:
-        return None
-    return int(-total if text.startswith("-") else total)
-
-
 async def body_bytes(api: Api, request: Request) -> bytes:
     """The whole body. Raises TooLargeError above the limit, InvalidRequestError when it does not arrive in time."""
     if isinstance(request, WholeRequest):
@@ -307,7 +284,7 @@ def _index(text: str | None) -> int:
 def _wait(text: str | None) -> int:
     if not text:
         return 0
-    wait = go_duration(text)
+    wait = duration_or_none(text)
     if wait is None:
         raise InvalidRequestError("Invalid wait time")
     return max(wait, 0)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from decimal import Decimal
 
 from nomadpy.runtime.units import SECOND
 
@@ -60,12 +59,20 @@ def parse_duration(text: str) -> int:
         if scale is None:
             raise ValueError(f"time: unknown unit {go_quote(unit)} in duration {quoted}")
         total += int(whole or "0") * scale
-        if fraction:
-            total += int(Decimal("0." + fraction) * scale)
+        if fraction := (fraction or "")[:_DIGITS]:
+            total += int(fraction) * scale // 10 ** len(fraction)
         if total > _MAX:
             raise ValueError(f"time: invalid duration {quoted}")
         position = part.end()
     return sign * total
+
+
+def duration_or_none(text: str) -> int | None:
+    """Like `parse_duration`, for callers that word the error themselves."""
+    try:
+        return parse_duration(text)
+    except ValueError:
+        return None
 
 
 def format_duration(ns: int) -> str:

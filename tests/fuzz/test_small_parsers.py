@@ -24,8 +24,8 @@ from nomadpy.backups import s3
 from nomadpy.cli.commands import context_sharing
 from nomadpy.cli.commands.ingress.definitions import read_definitions
 from nomadpy.cli.core.flags import UsageError
-from nomadpy.cli.files.spec_values import size_in_bytes
 from nomadpy.cli.files.volume_spec import read_spec
+from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.integrations.cluster_settings import SETTINGS, value_errors
 from nomadpy.importers.registry import convert
 from nomadpy.importers.saved_project import SavedProject
@@ -217,7 +217,7 @@ PARSERS = {
     "port range": (port_range, "8000-8999", ()),
     "S3 backup name": (s3._parse, "a/nomadpy-global-20260131T220000.123Z-7-0a1b2c3d.snap.age", ()),
     "serial number": (parse_serial, "1f:2A", InvalidRequestError),
-    "size": (size_in_bytes, "1.5 GiB", ()),
+    "size": (parse_size, "1.5 GiB", ValueError),
     "template": (check_template, '{{ with secret "a/b" }}{{ index .Data 1 }}{{ end }}', ()),
     "usage window": (
         lambda text: history_window(

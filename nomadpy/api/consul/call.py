@@ -11,8 +11,9 @@ import msgspec
 from nomadpy.api.consul.callers import Identity, require_access
 from nomadpy.api.consul.context import ConsulApi
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import as_struct, body_bytes, go_duration, go_uint
+from nomadpy.api.request import as_struct, body_bytes, go_uint
 from nomadpy.api.response import JSON, body_response
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.jobspec.parsing.decode import decode, load_json
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions, WriteOptions
@@ -52,7 +53,7 @@ class Call:
         index = go_uint(query.get("index") or "0")
         if index is None:
             raise InvalidRequestError("Invalid index")
-        wait_ns = go_duration(query.get("wait") or "0")
+        wait_ns = duration_or_none(query.get("wait") or "0")
         if wait_ns is None:
             raise InvalidRequestError("Invalid wait time")
         if "stale" in query and "consistent" in query:

@@ -13,7 +13,6 @@ from nomadpy.api.request import (
     body_of,
     flags,
     go_bool,
-    go_duration,
     go_uint,
     query_options,
     raw_body,
@@ -21,6 +20,7 @@ from nomadpy.api.request import (
 )
 from nomadpy.api.response import body_response, write_response
 from nomadpy.api.rpc_handlers import read, reader, upserter
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.snapshot_keys import SnapshotKeyList, SnapshotKeysWrite
@@ -102,7 +102,7 @@ async def set_autopilot_configuration(api: Api, request: Request) -> Reply:
     raw = await raw_body(api, request, AutopilotConfiguration)
     for name in ("LastContactThreshold", "ServerStabilizationTime"):
         value = raw.get(name)
-        if isinstance(value, str) and value and go_duration(value) is None:
+        if isinstance(value, str) and value and duration_or_none(value) is None:
             raise InvalidRequestError(
                 f'Error parsing autopilot config: {name}: time: invalid duration "{value}"'
             )

@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl
 import msgspec
 
 from nomadpy.api import multipart
-from nomadpy.api.request import go_duration
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import MAX_FILES
 from nomadpy.models.jobs.run_outputs import RunOutput, parse_output
@@ -29,7 +29,7 @@ def parse_request(fields: dict[str, Any]) -> RunRequest:
     reject_unknown("field", fields, _FIELDS)
     for name, value in fields.items():
         if isinstance(value, str) and name in _DURATIONS:
-            if (duration_ns := go_duration(value)) is None:
+            if (duration_ns := duration_or_none(value)) is None:
                 raise InvalidRequestError(f'{name} must be a duration such as "90s" or "2h"')
             fields = fields | {name: duration_ns}
         elif isinstance(value, int) and value.bit_length() > 63:

@@ -13,7 +13,8 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.hints import target_flags
-from nomadpy.cli.core.output import age, each_line, parse_duration, say, stamp, table, warn
+from nomadpy.cli.core.output import age, each_line, say, stamp, table, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.alerts import LOST_HOST, RUNS_CHANNEL, SECRET_PREFIX
 from nomadpy.runtime.entropy import SystemEntropy
@@ -216,7 +217,7 @@ def delete_channel(call: Call) -> int:
 def add_silence(call: Call) -> int:
     """Add a silence."""
     options = call.options
-    if (duration := parse_duration(options.text("for", "2h"))) is None:
+    if (duration := duration_or_none(options.text("for", "2h"))) is None:
         raise UsageError("-for must be a duration, such as 30m or 48h")
     body = {
         "Subject": call.operands[0],

@@ -15,8 +15,9 @@ from nomadpy.backups import recovery_file, trash
 from nomadpy.backups.verification import run_scratch_server
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
-from nomadpy.cli.core.output import age, agreed, pairs, parse_duration, say, table, warn
+from nomadpy.cli.core.output import age, agreed, pairs, say, table, warn
 from nomadpy.config.byte_sizes import parse_size
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local import backups
 from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.backups import BackupChange, BackupOverview, BackupSchedule, Storage
@@ -318,7 +319,7 @@ def undelete(call: Call) -> int:
     node_id, since = call.options.text("node"), call.options.text("since")
     if len(node_id) < _SHORT_ID:
         raise UsageError("Specify -node with at least eight characters of a node's ID.")
-    if (ago_ns := parse_duration(since) or 0) <= 0:
+    if (ago_ns := duration_or_none(since) or 0) <= 0:
         raise UsageError("Specify -since with a duration such as 48h.")
     now_ns = SystemClock.now_ns()
     since_ns = now_ns - ago_ns
@@ -361,7 +362,7 @@ def _schedule(current: BackupSchedule, options: Options) -> BackupSchedule:
     for flag, value in options.given.items():
         field = flag.replace("-", "_")
         if flag in ("interval", "test-interval"):
-            fields[field] = parse_duration(value)
+            fields[field] = duration_or_none(value)
             if fields[field] is None:
                 raise UsageError(f"-{flag} must be a duration such as 30m or 24h, not {value!r}")
         elif flag in ("test-disk", "test-download"):

@@ -10,12 +10,13 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.node.faults import FORMS, parse_fault
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import UsageError
-from nomadpy.cli.core.output import parse_duration, warn
+from nomadpy.cli.core.output import warn
 from nomadpy.faults.chaos.abort_conditions import parse_condition
 from nomadpy.faults.chaos.guardian import Fault
 from nomadpy.faults.chaos.objectives import parse_objective
 from nomadpy.faults.chaos.probe import Target
 from nomadpy.faults.schedule import GRACE_S, Step, parse_schedule, schedule, scheduled_names
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.faults import KINDS
 from nomadpy.resilience import plan
 from nomadpy.resilience.preparation import SETTLE_S, Options
@@ -319,7 +320,7 @@ def _seconds(call: Call, name: str, default: float) -> float:
     words = call.options.text(name)
     if not words:
         return default
-    ns = parse_duration(words)
+    ns = duration_or_none(words)
     if ns is None or not 0 < ns <= 86400 * 10**9:
         raise UsageError(f'-{name} must be a duration such as 10s (at most 24h), not "{words}"')
     return ns / 1e9

@@ -19,7 +19,8 @@ from nomadpy.cli.commands.context import REPLACE, SSH_FLAGS, USE, from_settings,
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import UsageError, text
 from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import parse_duration, say, stamp_text, warn
+from nomadpy.cli.core.output import say, stamp_text, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file
 
 _PREFIX = "nomadpy-context-v1:"
@@ -59,7 +60,7 @@ def share(call: Call) -> int:
         raise UsageError(f'-role must be viewer, deployer or admin, not "{role}"')
     request: dict[str, object] = {"Name": f"{call.operand()} ({role})", "Type": "management"}
     if "ttl" in call.options.given:
-        if (parse_duration(call.options.text("ttl")) or 0) <= 0:
+        if (duration_or_none(call.options.text("ttl")) or 0) <= 0:
             raise UsageError("-ttl must be a duration such as 8h; the largest unit is hours")
         request["ExpirationTTL"] = call.options.text("ttl")
     context, scope = _recipient_context(call), "the whole cluster"

@@ -15,7 +15,7 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import each_line, parse_duration, say, warn
+from nomadpy.cli.core.output import each_line, say, warn
 from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.stacks import (
     conclude,
@@ -25,6 +25,7 @@ from nomadpy.cli.progress.stacks import (
     showing_health,
     working_urls,
 )
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.model import slug
 from nomadpy.importers.registry import ALIASES, FORMATS, convert
@@ -235,7 +236,7 @@ def _canonical(format_: str) -> str:
 
 def deploy_lock(call: Call) -> DeployLock:
     """Translate the flags in LOCKING. Raises UsageError."""
-    timeout_ns = parse_duration(call.options.text("lock-timeout", "1h"))
+    timeout_ns = duration_or_none(call.options.text("lock-timeout", "1h"))
     if timeout_ns is None or timeout_ns < 0:
         raise UsageError("-lock-timeout must be a duration, such as 10m")
     return DeployLock(

@@ -19,7 +19,7 @@ from nomadpy.cli.commands.importing import (
 from nomadpy.cli.core.command import CONFIRMED, DETACH, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import parse_duration, say
+from nomadpy.cli.core.output import say
 from nomadpy.cli.core.terminal import is_terminal
 from nomadpy.cli.files.variable_flags import VARIABLES
 from nomadpy.cli.progress.stacks import (
@@ -33,6 +33,7 @@ from nomadpy.cli.progress.stacks import (
     showing_deployment,
     with_stack_screen,
 )
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.importers.inputs import Sandbox
 from nomadpy.local.application import application_files
 from nomadpy.stacks.building import previews
@@ -183,7 +184,7 @@ def up(call: Call) -> int:
         sandbox = previews.allow_outside(Sandbox(), options.many("allow-outside"))
         sources = dataclasses.replace(sources, sandbox=sandbox)
         return _deploy_preview(
-            call, sources, branch, parse_duration(options.text("ttl", "72h")) or 0, mode
+            call, sources, branch, duration_or_none(options.text("ttl", "72h")) or 0, mode
         )
     if "ttl" in options.given:
         raise UsageError("-ttl requires -preview")

@@ -21,7 +21,8 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.variable import decoded, described, path_of
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.output import parse_duration, warn
+from nomadpy.cli.core.output import warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.runtime.clock import SystemClock
 
 DEFAULT_S = 15.0
@@ -271,12 +272,12 @@ def _duration(call: Call, name: str) -> int:
     word = call.options.text(name)
     if not word:
         return int(DEFAULT_S * 1e9)
-    ns = parse_duration(word)
+    ns = duration_or_none(word)
     if ns is None or ns <= 0:
         raise UsageError(f'-{name} must be a duration such as 15s, not "{word}"')
     return ns
 
 
 def _seconds(word: str) -> float:
-    ns = parse_duration(word)
+    ns = duration_or_none(word)
     return DEFAULT_S if ns is None else ns / 1e9

@@ -12,7 +12,8 @@ from nomadpy.cli.commands.volume_recovery import YES, confirm_loss, source_rows
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
 from nomadpy.cli.core.id_lookup import in_namespace
-from nomadpy.cli.core.output import age, pairs, parse_duration, say, short, size, stamp, table, warn
+from nomadpy.cli.core.output import age, pairs, say, short, size, stamp, table, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.volume_replica import FAILOVER_COST, ReplicationPolicy
 from nomadpy.runtime.units import duration_in_words
@@ -152,6 +153,6 @@ def _duration(call: Call, flag: str, default_ns: int) -> int:
     if flag not in call.options.given:
         return default_ns
     value = call.options.text(flag)
-    if (duration_ns := 0 if value == "off" else parse_duration(value)) is None:
+    if (duration_ns := 0 if value == "off" else duration_or_none(value)) is None:
         raise UsageError(f'Invalid -{flag} "{value}". Use a duration such as 5m.')
     return duration_ns

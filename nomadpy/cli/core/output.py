@@ -145,19 +145,6 @@ def duration(ns: int) -> str:
     return f"{sign}{head}{middle}{seconds}s"
 
 
-def parse_duration(text: str) -> int | None:
-    """Parse a duration such as 1h30m, 90s, or 200ms into nanoseconds. Returns None if it is invalid."""
-    import re
-
-    if not re.fullmatch(r"-?(\d+(\.\d+)?(h|m|s|ms))+", text):
-        return 0 if text == "0" else None
-    sizes = {"h": 3600, "m": 60, "s": 1, "ms": 0.001}
-    total = sum(
-        float(n) * sizes[unit] for n, _, unit in re.findall(r"(\d+(\.\d+)?)(h|ms|m|s)", text)
-    )
-    return int(total * 1e9) * (-1 if text.startswith("-") else 1)
-
-
 def short(identity: str | None, length: int = 8) -> str:
     """Truncate an ID for display."""
     return (identity or "")[:length]

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.files.spec_values import size_in_bytes
+from nomadpy.config.byte_sizes import parse_size
 from nomadpy.local.text_input import read_file, read_json, with_numbers
 from nomadpy.runtime.printable import one_line
 
@@ -99,10 +99,10 @@ def pairs(value: Any) -> dict[str, str]:
 def mebibytes(value: Any) -> int:
     """Read a number of MiB or a size such as "100 GiB", rounding up."""
     if isinstance(value, str) and not value.removeprefix("-").isdecimal():
-        size = size_in_bytes(value)
-        if size is None:
-            raise ValueError('a number of MiB, or a size such as "10 GiB"')
-        return -(-size // (1 << 20))
+        try:
+            return -(-parse_size(value) // (1 << 20))
+        except ValueError:
+            raise ValueError('a number of MiB, or a size such as "10 GiB"') from None
     return number(value)
 
 

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import math
-import re
+import contextlib
 from typing import Any
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.config.byte_sizes import parse_size
 from nomadpy.local.text_input import Number
 
 Spec = dict[str, Any]
-
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
-_POWER = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 
 
 def named(block: Any, fields: dict[str, str], name: str, what: str) -> Spec:
@@ -55,17 +52,7 @@ def as_bytes(value: Any, name: str, key: str) -> int:
     value = value.number if isinstance(value, Number) else value
     if isinstance(value, int) and not isinstance(value, bool):
         return value
-    size = size_in_bytes(value) if isinstance(value, str) else None
-    if size is None:
-        raise CliError(f'{name}: {key} must be a size such as "10GiB", not {value!r}')
-    return size
-
-
-def size_in_bytes(text: str) -> int | None:
-    """Convert a size with a unit to bytes, or return None if it is invalid. 1GiB is 2**30, and 1GB and 1G are 10**9."""
-    match = _SIZE.fullmatch(text.strip())
-    if match is None:
-        return None
-    number, unit, binary = match.groups()
-    size = float(number) * (1024 if binary else 1000) ** _POWER[unit.lower()]
-    return int(size) if math.isfinite(size) else None
+    if isinstance(value, str):
+        with contextlib.suppress(ValueError):
+            return parse_size(value)
+    raise CliError(f'{name}: {key} must be a size such as "10GiB", not {value!r}')

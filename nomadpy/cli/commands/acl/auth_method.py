@@ -8,7 +8,8 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import pairs, parse_duration, say, section, table, warn
+from nomadpy.cli.core.output import pairs, say, section, table, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file, read_json, with_numbers
 
 TYPES = ("OIDC", "JWT")
@@ -146,7 +147,7 @@ def _fields_from_flags(call: Call) -> dict[str, Any]:
             raise UsageError("Token locality must be set to either 'local' or 'global'")
         fields["TokenLocality"] = locality
     if options.text("max-token-ttl"):
-        if not parse_duration(options.text("max-token-ttl")):
+        if not duration_or_none(options.text("max-token-ttl")):
             raise UsageError("-max-token-ttl must be a duration such as 8h or 90m")
         fields["MaxTokenTTL"] = options.text("max-token-ttl")
     if "token-name-format" in options.given:

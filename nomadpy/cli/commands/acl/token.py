@@ -10,7 +10,8 @@ from nomadpy.api_client.routes.run_tokens import create_run_token
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
 from nomadpy.cli.core.id_lookup import exact_id, find_by_prefix, rows_named
-from nomadpy.cli.core.output import pairs, parse_duration, say, stamp, stamp_text, table, warn
+from nomadpy.cli.core.output import pairs, say, stamp, stamp_text, table, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file
 
 _FULL_ID_LENGTH = 36
@@ -242,7 +243,7 @@ def _roles(options: Options) -> list[dict[str, str]]:
 def _ttl(text_: str) -> int:
     if not text_:
         return 0
-    ttl = parse_duration(text_)
+    ttl = duration_or_none(text_)
     if ttl is None:
         raise UsageError(f'-ttl must be a duration such as 8h or 90m, not "{text_}"')
     return ttl

@@ -6,7 +6,8 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.output import parse_duration, say, stamp_text, table, warn
+from nomadpy.cli.core.output import say, stamp_text, table, warn
+from nomadpy.hcl.durations import duration_or_none
 
 
 @command(
@@ -38,7 +39,7 @@ def create(call: Call) -> int:
     pool = call.options.text("pool")
     if "pool" in call.options.given and not pool:
         raise UsageError("-pool requires the name of a node pool")
-    ttl = parse_duration(call.options.text("ttl") or "0s")
+    ttl = duration_or_none(call.options.text("ttl") or "0s")
     if ttl is None:
         raise UsageError("-ttl must be a duration such as 30m or 24h")
     body = {

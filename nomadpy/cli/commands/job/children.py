@@ -18,9 +18,10 @@ from nomadpy.cli.core.flags import UsageError, many, number, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
-from nomadpy.cli.core.output import pairs, parse_duration, say
+from nomadpy.cli.core.output import pairs, say
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.runs import RunScreen
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_bytes
 from nomadpy.models.jobs.run import GENERATED_KEY_PREFIX, Run, RunRequest
 from nomadpy.models.jobs.run_outputs import parse_output
@@ -164,7 +165,7 @@ def _run_request(call: Call) -> RunRequest:
 def _duration_ns(call: Call, flag: str) -> int | None:
     if flag not in call.options.given:
         return None
-    duration_ns = parse_duration(call.options.text(flag))
+    duration_ns = duration_or_none(call.options.text(flag))
     if duration_ns is None:
         raise UsageError(f"-{flag} must be a duration such as 90s or 2h")
     return duration_ns

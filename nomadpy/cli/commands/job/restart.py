@@ -20,7 +20,8 @@ from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
-from nomadpy.cli.core.output import agreed, duration, parse_duration, say, short, stamp, warn
+from nomadpy.cli.core.output import agreed, duration, say, short, stamp, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.allocations.serving import is_unready
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.statuses import CLIENT_TERMINAL
@@ -135,7 +136,7 @@ def _seconds(text: str) -> float | None:
     """Parse a duration into seconds, or None for `ask`. Raises UsageError."""
     if text == "ask":
         return None
-    wait_ns = parse_duration(text)
+    wait_ns = duration_or_none(text)
     if wait_ns is None or wait_ns < 0:
         raise UsageError(f'-batch-wait must be ask or a duration such as 10s, not "{text}"')
     return wait_ns / 1e9
@@ -324,7 +325,7 @@ def _pause(wait_s: float | None) -> float | None:
             reply = "n"
         if reply.lower() in ("", "y", "yes"):
             return None
-        parsed = parse_duration(reply)
+        parsed = duration_or_none(reply)
         if parsed is None or parsed < 0:
             raise CliError("Restart stopped. The remaining allocations are still running.")
         wait_s = parsed / 1e9

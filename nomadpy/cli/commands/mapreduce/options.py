@@ -8,8 +8,8 @@ from pathlib import Path
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
-from nomadpy.cli.core.output import parse_duration
 from nomadpy.config.byte_sizes import parse_size
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.mapreduce import splits
 from nomadpy.mapreduce.coordinator import Run
 from nomadpy.mapreduce.job import Workers
@@ -201,7 +201,7 @@ def _bytes(options: Options, name: str, default: int) -> int:
 
 
 def _seconds(options: Options, name: str, default: str) -> float:
-    nanoseconds = parse_duration(options.text(name, default))
+    nanoseconds = duration_or_none(options.text(name, default))
     if nanoseconds is None or nanoseconds < 0:
         raise _invalid(options, name, "use a duration such as 90s or 10m")
     return nanoseconds / 1e9

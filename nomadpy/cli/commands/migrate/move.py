@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Flag, Options, UsageError, text
-from nomadpy.cli.core.output import each_line, parse_duration, say, section, warn
+from nomadpy.cli.core.output import each_line, say, section, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.migration.copying import NOT_TAKEN, Outcome
 from nomadpy.migration.kinds import Setting
 from nomadpy.migration.move_plan import MoveOptions, MovePlan
@@ -61,7 +62,7 @@ def move_options(options: Options, only: Sequence[str]) -> MoveOptions | None:
 
 
 def _seconds(options: Options, name: str, default: str) -> float:
-    duration_ns = parse_duration(options.text(name, default))
+    duration_ns = duration_or_none(options.text(name, default))
     if duration_ns is None or duration_ns < 0:
         raise UsageError(f"-{name} must be a duration, such as {default}")
     return duration_ns / 1e9

@@ -11,7 +11,8 @@ from nomadpy.cli.commands.node.status import self_node
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
 from nomadpy.cli.core.id_lookup import find_node
-from nomadpy.cli.core.output import agreed, parse_duration, say, short, warn
+from nomadpy.cli.core.output import agreed, say, short, warn
+from nomadpy.hcl.durations import duration_or_none
 
 _HOUR_NS = 3_600_000_000_000
 _SELF = Flag("self", "Use the node of the agent at -address.")
@@ -150,7 +151,7 @@ def _spec(call: Call) -> dict[str, Any]:
     elif options.on("no-deadline"):
         deadline = 0
     elif value := options.text("deadline"):
-        parsed = parse_duration(value)
+        parsed = duration_or_none(value)
         if parsed is None or parsed <= 0:
             raise UsageError(f'-deadline must be a duration such as 30m or 1h, not "{value}"')
         deadline = parsed

@@ -21,7 +21,8 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.alloc.files import frames
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
-from nomadpy.cli.core.output import now_ns, parse_duration, say, stamp
+from nomadpy.cli.core.output import now_ns, say, stamp
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.user_secrets import Redactor
 from nomadpy.runtime.clock import SystemClock
 
@@ -288,7 +289,7 @@ def _seconds(call: Call, flag: str, default: float) -> float:
     value = call.options.text(flag)
     if not value:
         return default
-    duration_ns = parse_duration(value)
+    duration_ns = duration_or_none(value)
     if duration_ns is None or duration_ns < 0:
         raise UsageError(f'-{flag} must be a duration such as 30s, not "{value}"')
     return duration_ns / 1e9

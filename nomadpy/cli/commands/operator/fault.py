@@ -12,7 +12,8 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.commands.node.faults import FORMS, FaultApi, parse_fault
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.output import duration, parse_duration, say, table, warn
+from nomadpy.cli.core.output import duration, say, table, warn
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 
@@ -59,7 +60,7 @@ def fault(call: Call) -> int:
     from nomadpy.models.faults import KILLING_KINDS
 
     words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
-    duration_ns = parse_duration(words)
+    duration_ns = duration_or_none(words)
     if duration_ns is None or duration_ns <= 0:
         raise UsageError(f'-for must be a duration such as 5s, not "{words}"')
     signals: list[int] = []

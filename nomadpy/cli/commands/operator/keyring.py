@@ -8,7 +8,8 @@ from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import now_ns, parse_duration, say, short, stamp, table, warn
+from nomadpy.cli.core.output import now_ns, say, short, stamp, table, warn
+from nomadpy.hcl.durations import duration_or_none
 
 _KEYS = "/v1/operator/keyring/keys"
 
@@ -46,7 +47,7 @@ def rotate(call: Call) -> int:
         raise UsageError("-prepublish cannot be used with -now or -full")
     query: dict[str, Any] = {"full": options.on("full") or None}
     if after:
-        wait_ns = parse_duration(after)
+        wait_ns = duration_or_none(after)
         if wait_ns is None or wait_ns <= 0:
             raise UsageError(f'-prepublish must be a duration such as 48h, not "{after}"')
         query["publish_time"] = now_ns() + wait_ns

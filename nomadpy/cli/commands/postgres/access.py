@@ -6,7 +6,8 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.cli.commands.postgres.data import DATABASE
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.output import parse_duration, say
+from nomadpy.cli.core.output import say
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.postgres import (
     access,
     control,
@@ -73,7 +74,7 @@ def detach(call: Call) -> int:
 def rotate(call: Call) -> int:
     """Rotate a password."""
     client, options = call.client, call.options
-    if (wait_ns := parse_duration(options.text("timeout", "10m"))) is None:
+    if (wait_ns := duration_or_none(options.text("timeout", "10m"))) is None:
         raise UsageError("-timeout must be a duration such as 10m")
     database, account = control.require(client, call.operand()), options.text("database", APP)
     access.rotate(client, database, account, wait_s=wait_ns / 1e9, force=options.on("force"))

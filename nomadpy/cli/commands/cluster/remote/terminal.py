@@ -12,10 +12,11 @@ from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.core.output import agreed, parse_duration, say
+from nomadpy.cli.core.output import agreed, say
 from nomadpy.cli.core.ssh_options import ssh_arguments
 from nomadpy.cli.progress.display import erase, is_live, wrapped
 from nomadpy.cli.progress.installation import InstallationProgress
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.provisioning.progress import Progress, Report
 from nomadpy.provisioning.remote.hosts import SshAccess
 from nomadpy.provisioning.remote.settings import HostSettings
@@ -118,7 +119,7 @@ def host_settings(options: Options) -> HostSettings:
 
 def timeout_of(call: Call, default: str) -> float:
     """Return -timeout in seconds. Raises UsageError."""
-    timeout_s = (parse_duration(call.options.text("timeout") or default) or 0) / 1e9
+    timeout_s = (duration_or_none(call.options.text("timeout") or default) or 0) / 1e9
     if not 0 < timeout_s <= 86400:
         raise UsageError("-timeout must be a duration such as 90s or 10m (at most 24h)")
     return timeout_s
