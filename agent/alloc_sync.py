@@ -25,7 +25,7 @@ from nomadpy.agent.state.orphaned_tasks import end_strays
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
-from nomadpy.models.allocations.lease import lease_s as lease_s
+from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.calls import (
     AllocsGetReply,
     AllocsGetRequest,

@@ -23,7 +23,7 @@ from nomadpy.agent.dependencies.data_disk import DataDisk
 from nomadpy.agent.dependencies.monitor import DependencyMonitor
 from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import Driver
-from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, Registry, RetainedLogs, TaskLogs
+from nomadpy.agent.endpoints import RESTORE_WAIT_S, Endpoints, RetainedLogs, TaskLogs
 from nomadpy.agent.extension_points import ExtensionPoints, Step
 from nomadpy.agent.fencing.base import Watchdogs
 from nomadpy.agent.fencing.host import HostWatchdogs
@@ -43,7 +43,7 @@ from nomadpy.agent.node.registration import Fingerprint, Registration, load_iden
 from nomadpy.agent.orphans.sweep import OrphanSweep
 from nomadpy.agent.orphans.volume_guard import wait_for_stale_writers
 from nomadpy.agent.protection.guard import MemoryGuard
-from nomadpy.agent.rpc_registry import AfterRestore, UntilStop
+from nomadpy.agent.rpc_registry import AfterRestore, Registry, UntilStop
 from nomadpy.agent.runner.context import RunnerContext
 from nomadpy.agent.runner.denied_users import DeniedUsers
 from nomadpy.agent.runner.observers import TaskObserver
@@ -88,7 +88,6 @@ from nomadpy.runtime.entropy import Entropy
 log = logs.get(__name__)
 
 MAX_SHUTDOWN_DELAY_S = 30
-DISK_OPTION = "ephemeral_disk.enforce"
 CHECKS_ALLOWED = "service_checks.allow"
 ADDRESS_ATTRIBUTE = "unique.network.ip-address"
 

@@ -22,8 +22,7 @@ from nomadpy.agent.devices.manager import Devices
 from nomadpy.agent.drivers.base import ExecInput, ExecOutput
 from nomadpy.agent.garbage_collector import GarbageCollector
 from nomadpy.agent.resources.stats import total
-from nomadpy.agent.rpc_registry import AfterRestore
-from nomadpy.agent.rpc_registry import Registry as Registry
+from nomadpy.agent.rpc_registry import AfterRestore, Registry
 from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.agent.services.alloc_services import place_of
 from nomadpy.agent.services.node_identity import NodeIdentityToken

@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.hooks.order import FeatureHooks
 from nomadpy.agent.resources.disk_usage import VolumeMeter
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.results import Results
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeReply

@@ -33,7 +33,7 @@ from nomadpy.models.network.certificates import Bundle, Bundles
 from nomadpy.models.network.ingress import Route
 from nomadpy.models.network.middleware import ForwardAuth, Middleware
 from nomadpy.models.nodes.proxy import ProxiedInstance
-from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.web import issue_from_ca
 from nomadpy.runtime.clock import SystemClock
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.volumes.backups.restic import Repository
 from nomadpy.models.cluster.backup_calls import (

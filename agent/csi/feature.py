@@ -11,7 +11,7 @@ from nomadpy.agent.core_agent import CoreAgent
 from nomadpy.agent.csi.hooks import CSIPluginHook, CSIVolumesHook
 from nomadpy.agent.csi.host import PluginHost
 from nomadpy.agent.csi.node import NodeCSI
-from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import csi
 

@@ -38,10 +38,6 @@ def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
     return errors
 
 
-faults = problems
-"""The name that third-party drivers written for earlier releases import."""
-
-
 def decode(config: dict[str, Any], schema: type[T]) -> T:
     """Return the typed config, treating None as unset. Raises ValueError listing every error."""
     if errors := problems(config, schema):

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator
 from typing import IO
 
 from nomadpy.agent.drivers.base import Driver, ReleaseEngine, ServesReleases
-from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.images.saved import UNREADABLE, ImageArchive, append_blob, missing_blobs
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.models.calls.images import (
     ImageFetchRequest,
     ImageFetchResult,

@@ -15,12 +15,12 @@ import msgspec
 from nomadpy.agent.servers.server_list import FailoverCaller, ServerList
 from nomadpy.models.calls import NodeAttach
 from nomadpy.models.envelope import WriteOptions
+from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import nodes
-from nomadpy.rpc.network import Identity
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy

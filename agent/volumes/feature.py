@@ -10,8 +10,8 @@ import msgspec
 
 from nomadpy.agent.core_agent import CoreAgent
 from nomadpy.agent.csi.mounts import NodeMounts
-from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.hooks.volume_mounts import uses
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.volumes.backups.cluster_settings import BackupSettings
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock

@@ -19,8 +19,8 @@ import msgspec
 
 from nomadpy.agent.alloc_dir.host_layout import create_traversable
 from nomadpy.agent.alloc_dir.private_paths import is_within
-from nomadpy.agent.endpoints import Registry
 from nomadpy.agent.resources.disk_usage import VolumeMeter, declared_size
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.state.local_state import LocalState, VolumeRecord
 from nomadpy.agent.volumes.copies import VolumeCopies, rename_durably
 from nomadpy.agent.volumes.host_volume_plugins import (

@@ -16,8 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 
-from nomadpy.api_client.connection_settings import CONNECT_S as CONNECT_S
-from nomadpy.api_client.connection_settings import DEFAULT_ADDRESS as DEFAULT_ADDRESS
+from nomadpy.api_client.connection_settings import CONNECT_S, DEFAULT_ADDRESS
 from nomadpy.api_client.connection_settings import Settings as Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import Kind, Listener, ProgressEvent, log_event

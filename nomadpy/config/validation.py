@@ -22,7 +22,6 @@ from nomadpy.config.integrations.restic import volume_backups_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
 from nomadpy.config.observability import observability_errors
-from nomadpy.config.server_options import PRIORITY_CAP as PRIORITY_CAP
 from nomadpy.config.server_options import broken_rules
 from nomadpy.config.snapshot_agent import snapshot_agent_errors
 from nomadpy.config.task_logs import task_logs_errors

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from nomadpy.api_client.errors import CliError
 from nomadpy.local import registries
 from nomadpy.local.docker_cli import Docker, LocalImage
+from nomadpy.local.docker_logins import has_docker_login
 from nomadpy.local.layer_receiver import REPOSITORY
 from nomadpy.models.registries import DOCKER_HUB, ImageName, is_loopback, parse_image
 from nomadpy.runtime.printable import one_line
@@ -27,7 +28,7 @@ def is_only_local(
     if status not in registries.DENIED:
         return status == 404 if status in (200, 404) else if_unknown
     is_official = name.registry == DOCKER_HUB and name.repository.startswith("library/")
-    if is_official or not registries.has_docker_login(name.registry):
+    if is_official or not has_docker_login(name.registry):
         return True
     flags = ["--insecure"] if is_loopback(name.registry) else []
     with contextlib.suppress(CliError):
@@ -40,7 +41,7 @@ def is_only_local(
 
 def expects_access(name: ImageName) -> bool:
     """Whether the user has a login for an image's registry. Docker Hub does not count, because every short name points there."""
-    return name.registry != DOCKER_HUB and registries.has_docker_login(name.registry)
+    return name.registry != DOCKER_HUB and has_docker_login(name.registry)
 
 
 def is_published(tag: str) -> bool:
@@ -63,8 +64,7 @@ def needs_own_login(tag: str, logins: Collection[str], pulled: Collection[str]) 
     if name.registry in logins or any(parse_image(other)[:2] == name[:2] for other in pulled):
         return False
     return (
-        registries.has_docker_login(name.registry)
-        and registries.anonymous_status(name) in registries.DENIED
+        has_docker_login(name.registry) and registries.anonymous_status(name) in registries.DENIED
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.agent.task_checks import check_block
-from nomadpy.config.validation import PRIORITY_CAP
+from nomadpy.config.server_options import PRIORITY_CAP
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.findings.report import findings

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 from urllib.parse import urlencode, urlsplit
 
 from nomadpy.local.docker_logins import DockerLogin, docker_login, password_login
-from nomadpy.local.docker_logins import has_docker_login as has_docker_login
 from nomadpy.models.images import DIGEST
 from nomadpy.models.registries import (
     DOCKER_HUB,

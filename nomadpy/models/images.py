@@ -41,7 +41,6 @@ MAX_UPLOADS = 8
 """Unfinished uploads per namespace."""
 IMAGE_BACKUP_FORMAT = 11
 BACKUP_RENEWAL_NS = 7 * 86400 * 10**9
-DEFAULT_LIMIT_MB = 20 * 1024
 
 NAME = re.compile(r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*")
 """One path component of a Docker repository name."""

@@ -15,8 +15,7 @@ from nomadpy.models.allocations.allocation import TaskEvent
 from nomadpy.models.allocations.compact_event import whole
 from nomadpy.models.jobs import job, resources, service, task, task_blocks
 from nomadpy.models.network import middleware
-from nomadpy.models.network.secret_tags import REDACTED as REDACTED
-from nomadpy.models.network.secret_tags import is_redacted, secret_in
+from nomadpy.models.network.secret_tags import REDACTED, is_redacted, secret_in
 
 T = TypeVar("T")
 

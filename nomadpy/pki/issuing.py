@@ -24,18 +24,15 @@ from nomadpy.pki.certificate_authority import (
     authority_identifier,
     certificate_builder,
     certificate_pem,
+    create_ca,
     key_usage,
     load_ca,
     moment,
     private_key_pem,
     signature_hash,
 )
-from nomadpy.pki.certificate_authority import create_ca as create_ca
 from nomadpy.pki.pem import plain_pem
 from nomadpy.pki.roles import DOMAIN, POOL_URI, common_name
-from nomadpy.pki.workload import create_workload_ca as create_workload_ca
-from nomadpy.pki.workload import sign_task_certificate as sign_task_certificate
-from nomadpy.pki.workload import spiffe_id as spiffe_id
 from nomadpy.runtime.errors import ConfigError, ConflictError
 from nomadpy.runtime.files.atomic_file import sync_path
 from nomadpy.runtime.files.presence import exists

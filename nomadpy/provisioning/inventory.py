@@ -5,10 +5,6 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.logins import Login as Login
-from nomadpy.api_client.logins import private_directory as private_directory
-from nomadpy.api_client.logins import remember as remember
-from nomadpy.api_client.logins import saved_login as saved_login
 from nomadpy.api_client.views import views
 from nomadpy.config.addresses import split_host_port
 from nomadpy.models.cluster.trust import RevocationStub

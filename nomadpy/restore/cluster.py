@@ -14,10 +14,9 @@ from typing import NamedTuple
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.logins import Login, private_directory
 from nomadpy.backups import recovery_file
-from nomadpy.provisioning import inventory
 from nomadpy.provisioning.features import report_network
-from nomadpy.provisioning.inventory import Login
 from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host
@@ -142,7 +141,7 @@ class ClusterRestore(Operation[RestoreOptions]):
                 f"-advertise needs one address for each of the {len(destinations)} hosts"
             )
         contexts.validate(contexts.Context(options.context_name, "https://localhost"))
-        inventory.private_directory("hosts")
+        private_directory("hosts")
         recovery = self._recovery = recovery_file.connect(options.recovery_file, self.progress.warn)
         hosts = self._hosts = self.hosts.open_many(list(map(Login, destinations)))
         is_rehearsal, until_ns = options.is_rehearsal, options.until_ns

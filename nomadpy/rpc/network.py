@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from nomadpy.pki.roles import Identity as Identity
+from nomadpy.pki.roles import Identity
 
 
 class ByteStream(Protocol):

@@ -11,8 +11,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from nomadpy.pki.roles import admitted
-from nomadpy.rpc.network import Accept, ByteStream, Identity
+from nomadpy.pki.roles import Identity, admitted
+from nomadpy.rpc.network import Accept, ByteStream
 from nomadpy.rpc.tls_network import HANDSHAKE_TIMEOUT_S
 from nomadpy.rpc.tls_stream import UNHEARD_MS
 from nomadpy.runtime.entropy import Entropy

@@ -22,11 +22,12 @@ from nomadpy.daemon.certificates.trust_sync import TlsControl, TrustSync, ca_cha
 from nomadpy.models.cluster.joining import AuthorityRequest, AuthorityWrite
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
+from nomadpy.pki.roles import Identity
 from nomadpy.pki.rotation import issued_by
 from nomadpy.pki.tls import TLSMaterial, load_material
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import joining
-from nomadpy.rpc.network import Identity, Network
+from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import GatedNetwork, PeerGate
 from nomadpy.runtime.entropy import SeededEntropy

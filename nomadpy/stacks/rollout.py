@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.routes.jobs import deregister
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText
-from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.health import DEGRADED, FAILED, FAILING
-from nomadpy.models.jobs.job import JobListStub
 from nomadpy.models.scheduling.deployment import Deployment
-from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.releases.following import ReleaseFollower
-from nomadpy.stacks.releases.monitoring import RolloutMonitor, describe_job, job_health, watch_job
+from nomadpy.stacks.releases.monitoring import RolloutMonitor, describe_job, job_health
 from nomadpy.stacks.releases.without_leader import follow_jobs
 from nomadpy.stacks.requests import Row
 
-STOP_TIMEOUT_S = 60
 RELEASE_ID = "ReleaseID"
 """The key that marks a registration's response as part of a release that the servers carry out."""
 
@@ -31,20 +25,6 @@ class Rollout(RolloutMonitor):
         if registered and (release_id := registered[0][1].get(RELEASE_ID)):
             return ReleaseFollower(self, [job for job, _ in registered], release_id).follow()
         return follow_jobs(self, registered)
-
-
-def stop_and_wait(client: Client, jobs: list[JobListStub]) -> None:
-    """Stop listed jobs, and wait up to STOP_TIMEOUT_S for their tasks to exit."""
-    for job in jobs:
-        deregister(client, job.id, job.namespace)
-    deadline_ns = SystemClock.now_ns() + STOP_TIMEOUT_S * 10**9
-    for job in jobs:
-        for rows in watch_job(client, AllocationListStub, job, "allocations"):
-            if not any(alloc.client_status in ("pending", "running") for alloc in rows):
-                break
-            if SystemClock.now_ns() > deadline_ns:
-                client.warn(one_line(f'The tasks of job "{job.id}" are still stopping.'))
-                break
 
 
 def check_earlier_failure(client: Client, job: JobText, response: Row) -> int:

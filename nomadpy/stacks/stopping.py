@@ -17,9 +17,9 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.releases.monitoring import watch_job
-from nomadpy.stacks.rollout import STOP_TIMEOUT_S
 from nomadpy.stacks.selection import dependencies, waits_of
 
+STOP_TIMEOUT_S = 60
 _QUIET_NS = 5 * SECOND
 
 

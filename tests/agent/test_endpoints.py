@@ -12,10 +12,10 @@ from nomadpy.agent.agent import Agent
 from nomadpy.agent.alloc_dir.task_dir import MemoryDirectories
 from nomadpy.daemon.setup.held_allocations import HeldAllocations
 from nomadpy.models import calls
+from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.method import AnyMethod, Method, StreamMethod
 from nomadpy.rpc.methods import METHODS, client
-from nomadpy.rpc.network import Identity
 from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator.real_agents.scripted_tasks import Script
 from tests.support.agent.agent_world import World, allocation, task

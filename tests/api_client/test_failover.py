@@ -18,7 +18,8 @@ from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.known_servers import Server
 from nomadpy.api_client.server_routes import routes_to
-from nomadpy.pki.issuing import create_ca, issue_certificate
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
 from tests.support.cli.faking import FakeAgent, run
 
 

@@ -8,7 +8,8 @@ import pytest
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.cli.progress import placement_wait
-from nomadpy.cli.progress.follow import NOT_PLACED, Follower
+from nomadpy.cli.progress.follow import Follower
+from nomadpy.models.statuses import NOT_PLACED
 from nomadpy.scheduler.placement.volumes import MISSING
 from tests.support.cli.faking import fake_agent, sequence
 

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 import nomadpy
-from nomadpy.cli.core.flags import UsageError, parse
+from nomadpy.api_client.errors import UsageError
+from nomadpy.cli.core.flags import parse
 from nomadpy.cli.registry import COMMANDS, find
 
 COMPUTED = "\0"

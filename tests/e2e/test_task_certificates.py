@@ -33,8 +33,8 @@ from nomadpy.demo.client import until
 from nomadpy.demo.cluster import HOST, Daemon
 from nomadpy.demo.dockerd import Docker
 from nomadpy.models import calls
-from nomadpy.pki.issuing import create_workload_ca, sign_task_certificate
 from nomadpy.pki.tls import load_material
+from nomadpy.pki.workload import create_workload_ca, sign_task_certificate
 from nomadpy.rpc.methods import allocs
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.tls_network import TLSNetwork

@@ -19,11 +19,10 @@ from nomadpy.agent.proxy import exposed
 from nomadpy.agent.template.messages import RenderRequest, Source
 from nomadpy.agent.template.rendering import render
 from nomadpy.api_client import contexts
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.backups import s3
 from nomadpy.cli.commands import context_sharing
 from nomadpy.cli.commands.ingress.definitions import read_definitions
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.files.volume_spec import read_spec
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.integrations.cluster_settings import SETTINGS, value_errors

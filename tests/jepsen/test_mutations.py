@@ -21,7 +21,7 @@ from jepsen_style.reports.report import Verdicts
 from nomadpy.config.load import load_text
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.workloads.base import CANARY
-from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.runtime.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]

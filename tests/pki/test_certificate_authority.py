@@ -18,16 +18,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.models.access.cipher_suites import openssl_ciphers
-from nomadpy.pki.certificate_authority import moment
-from nomadpy.pki.issuing import (
-    create_ca,
-    create_workload_ca,
-    issue_certificate,
-    sign_task_certificate,
-    spiffe_id,
-    write_ca,
-    write_certificate,
-)
+from nomadpy.pki.certificate_authority import create_ca, moment
+from nomadpy.pki.issuing import issue_certificate, write_ca, write_certificate
 from nomadpy.pki.roles import ROLES, common_name, parse_common_name
 from nomadpy.pki.tls import (
     https_server_context,
@@ -37,6 +29,7 @@ from nomadpy.pki.tls import (
     rpc_client_context,
     rpc_server_context,
 )
+from nomadpy.pki.workload import create_workload_ca, sign_task_certificate, spiffe_id
 from nomadpy.runtime.errors import (
     ConfigError,
     ConflictError,

@@ -14,7 +14,8 @@ from nomadpy.agent.consul import client as consul_client
 from nomadpy.agent.vault import client as vault_client
 from nomadpy.config.integrations.consul import Consul
 from nomadpy.config.integrations.vault import VaultCluster
-from nomadpy.pki.issuing import create_ca, issue_certificate
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.pem import client_context, load_certificate, plain_path, plain_pem
 from nomadpy.pki.tls import load_material, rpc_server_context
 from nomadpy.runtime.clock import SystemClock

@@ -14,7 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 from nomadpy.pki import certificate_authority
-from nomadpy.pki.issuing import create_ca, issue_certificate
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
 from nomadpy.pki.pem import verifying_context
 from nomadpy.pki.tls import (
     TLSMaterial,

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.api_client import contexts
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.logins import private_directory, saved_login
 from nomadpy.cli.commands.cluster.remote.run import upgrade_hosts
-from nomadpy.cli.core.flags import Options, UsageError
+from nomadpy.cli.core.flags import Options
 from nomadpy.cli.core.ssh_options import ssh_arguments
-from nomadpy.provisioning import inventory
 
 
 def test_ssh_options_are_limited_in_number_and_length():
@@ -32,9 +32,9 @@ def test_a_context_with_an_oversized_ssh_destination_is_rejected():
 @pytest.mark.parametrize(("size", "message"), [(1 << 20, "is invalid"), (5 << 20, "than 4 MiB")])
 def test_a_deeply_nested_or_oversized_saved_login_is_rejected(tmp_path, monkeypatch, size, message):
     monkeypatch.setenv("NOMADPY_CONFIG_DIR", str(tmp_path))
-    (inventory.private_directory("hosts") / "a.json").write_text("[" * size)
+    (private_directory("hosts") / "a.json").write_text("[" * size)
     with pytest.raises(CliError, match=message):
-        inventory.saved_login("a")
+        saved_login("a")
 
 
 def test_an_oversized_contexts_file_is_not_reported_as_a_syntax_error(tmp_path, monkeypatch):

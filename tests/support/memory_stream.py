@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from nomadpy.rpc.network import Accept, ByteStream, Identity, Listening
+from nomadpy.pki.roles import Identity
+from nomadpy.rpc.network import Accept, ByteStream, Listening
 from nomadpy.runtime.errors import PermissionDeniedError, UnreachableError
 
 SERVER = Identity(role="server", region="global", name="server.global.nomad")

@@ -28,6 +28,11 @@ def test_documented_names_exist():
         assert set(re.findall(r"\w+", names)) <= set(vars(import_module(module)))
 
 
+def test_every_export_of_the_sdk_is_documented():
+    rows = re.findall(r"\| `nomadpy\.sdk` \| (.*) \|", MANUAL)
+    assert set(re.findall(r"\w+", " ".join(rows))) == set(import_module("nomadpy.sdk").__all__)
+
+
 def test_documented_example_prints_its_comment():
     (example,) = re.findall(r"```python\n(.*?)```", MANUAL, re.DOTALL)
     assert run(example) == example.rpartition("# ")[2].strip()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, TypeVar
 
-from nomadpy.agent.endpoints import Registry
+from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.state.local_state import VolumeRecord
 from nomadpy.agent.volumes.backups import replace_files

@@ -7,9 +7,10 @@ import sys
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, number, text
-from nomadpy.cli.core.output import each_line, now_ns, say
+from nomadpy.cli.core.output import now_ns, say
 from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.runtime.errors import NomadError
+from nomadpy.runtime.printable import each_line
 
 FLAGS = (
     Flag("acl-enabled", "Enable ACLs. Equivalent to the acl.enabled setting."),

@@ -8,17 +8,17 @@ import shlex
 from typing import Any
 from urllib.parse import quote
 
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.hints import target_flags
-from nomadpy.cli.core.output import age, each_line, say, stamp, table, warn
+from nomadpy.cli.core.output import age, say, stamp, table, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.alerts import LOST_HOST, RUNS_CHANNEL, SECRET_PREFIX
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 
 Json = dict[str, Any]
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.backups import recovery_file, trash
 from nomadpy.backups.verification import run_scratch_server
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
+from nomadpy.cli.core.flags import Flag, Options, many, number, text
 from nomadpy.cli.core.output import age, agreed, pairs, say, table, warn
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.hcl.durations import duration_or_none

@@ -12,10 +12,9 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.commands.node.faults import FaultApi, parse_fault
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import warn
 from nomadpy.faults.chaos.consistency import Consistency
 from nomadpy.faults.chaos.guardian import Fault

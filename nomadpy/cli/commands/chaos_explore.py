@@ -10,12 +10,11 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.chaos_options import options_of, write_file
 from nomadpy.cli.commands.chaos_preview import temporary_preview
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_exploration, watched_exploration

@@ -6,10 +6,9 @@ import re
 
 from msgspec.structs import replace
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.node.faults import FORMS, parse_fault
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import warn
 from nomadpy.faults.chaos.abort_conditions import parse_condition
 from nomadpy.faults.chaos.guardian import Fault

@@ -7,11 +7,10 @@ import dataclasses
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.chaos_options import explores, service_faults
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import warn
 from nomadpy.cli.progress.follow import INTERRUPTED
 from nomadpy.importers.inputs import Sandbox

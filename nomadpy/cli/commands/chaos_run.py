@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands import chaos_cluster
 from nomadpy.cli.commands.chaos_options import (
@@ -23,7 +23,6 @@ from nomadpy.cli.commands.chaos_options import (
 from nomadpy.cli.commands.chaos_preview import temporary_preview
 from nomadpy.cli.commands.node.faults import LEADER, parse_fault
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import agreed, warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run

@@ -6,9 +6,9 @@ import sys
 import time
 from typing import Any
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError
+from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import pairs, say, warn
 from nomadpy.local.text_input import read_file
 

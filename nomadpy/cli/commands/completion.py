@@ -6,9 +6,8 @@ import os
 import pathlib
 from collections.abc import Callable
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say
 from nomadpy.runtime.files.presence import exists
 

@@ -9,12 +9,12 @@ from typing import Any
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.failover import Failover
 from nomadpy.api_client.known_servers import KnownServers
 from nomadpy.cli.core.command import GENERAL, JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, Options, many, text
 from nomadpy.cli.core.output import say, table, warn
 from nomadpy.cli.core.ssh_options import ssh_arguments
 from nomadpy.local.text_input import read_file

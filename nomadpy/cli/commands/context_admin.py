@@ -5,10 +5,10 @@ from __future__ import annotations
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.context import REPLACE, USE, report_saved
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.output import say
 
 

@@ -10,15 +10,15 @@ from urllib.parse import urlsplit
 from nomadpy.api_client import contexts, known_servers
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.failover import Failover
 from nomadpy.api_client.known_servers import KnownServers
 from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
 from nomadpy.api_client.server_routes import with_public_host
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.context import REPLACE, SSH_FLAGS, USE, from_settings, verify_and_save
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import UsageError, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import say, stamp_text, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.csi_volume import (
     SECRET,
     find_volume,
@@ -11,9 +12,10 @@ from nomadpy.cli.commands.csi_volume import (
     true_or_false,
 )
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import UsageError, many, number, text
+from nomadpy.cli.core.flags import many, number, text
 from nomadpy.cli.core.id_lookup import Row, in_namespace
-from nomadpy.cli.core.output import say, size, stamp, table
+from nomadpy.cli.core.output import say, stamp, table
+from nomadpy.runtime.printable import size
 
 _SNAPSHOTS = "/v1/volumes/snapshot"
 

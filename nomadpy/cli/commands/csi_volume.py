@@ -6,14 +6,15 @@ import json
 from typing import Any
 
 from nomadpy.api_client.client import Client, Query, escaped
-from nomadpy.api_client.errors import CliError, ignoring_status
+from nomadpy.api_client.errors import CliError, UsageError, ignoring_status
 from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, many
 from nomadpy.cli.core.id_lookup import Row, _namespace_note, full_node_id, in_namespace, say_none
-from nomadpy.cli.core.output import pairs, say, section, short, size, table, warn
+from nomadpy.cli.core.output import pairs, say, section, short, table, warn
+from nomadpy.runtime.printable import size
 
 SECRET = many("secret", "A secret for the plugin. Can be repeated.", "key=value")
 

@@ -13,9 +13,10 @@ from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import find_deployment, find_job, in_namespace, say_none
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
-from nomadpy.cli.core.output import each_line, pairs, say, section, short, table
+from nomadpy.cli.core.output import pairs, say, section, short, table
 from nomadpy.cli.progress.deployment_rows import deployed_table, waiting_lines
 from nomadpy.cli.progress.follow import Follower
+from nomadpy.runtime.printable import each_line
 
 Row = dict[str, Any]
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.placement import failures
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.status import allocs_table, evaluations_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_eval, say_none
 from nomadpy.cli.core.open_ui import UI, open_page
-from nomadpy.cli.core.output import agreed, each_line, pairs, say, section, short, stamp, warn
+from nomadpy.cli.core.output import agreed, pairs, say, section, short, stamp, warn
 from nomadpy.cli.progress.follow import Follower
+from nomadpy.runtime.printable import each_line
 
 
 @command(

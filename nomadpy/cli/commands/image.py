@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError
-from nomadpy.cli.core.output import age, say, size, table, warn
+from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.output import age, say, table, warn
 from nomadpy.local import images
 from nomadpy.models.images import PREFIX
+from nomadpy.runtime.printable import size
 
 _ID_LENGTH = len("sha256:") + 12
 

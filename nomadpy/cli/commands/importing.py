@@ -9,13 +9,13 @@ import os
 import shlex
 from collections.abc import Sequence
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.connection import settings_from
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.core.flags import Flag, many, text
+from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.files.variable_flags import variables
 from nomadpy.cli.progress.stacks import (
     conclude,
@@ -34,7 +34,7 @@ from nomadpy.importers.target import Cluster
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.release import StackRelease
 from nomadpy.runtime.errors import NomadError
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.apply import Applied, apply_stack, deployment_after, supply_command
 from nomadpy.stacks.building.conversion import ComposeConversion

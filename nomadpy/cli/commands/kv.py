@@ -9,11 +9,11 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.kv import RolledBackError, transact
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import note_hidden, say_none
 from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_bytes, read_file

@@ -6,10 +6,10 @@ import os
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, ignoring_status
+from nomadpy.api_client.errors import ApiError, UsageError, ignoring_status
 from nomadpy.cli.commands import namespace_team
 from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import find_by_name, name_table
 from nomadpy.cli.core.output import pairs, say, say_json, section, warn
 from nomadpy.cli.files.spec_file import Field, Part, Schema, number, read_spec, texts, truth

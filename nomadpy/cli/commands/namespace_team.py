@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.namespaces import separation_gaps
-from nomadpy.cli.core.flags import Flag, Options, UsageError, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.api_client.settings import format_command
+from nomadpy.cli.core.flags import Flag, Options, text
 from nomadpy.cli.core.output import say, warn
 
 FLAGS = (

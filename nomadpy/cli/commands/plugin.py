@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.csi_volume import segments_of
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import Row
 from nomadpy.cli.core.output import pairs, say, section, short, table
 

@@ -11,9 +11,8 @@ import threading
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nomadpy.api_client.client import Client, Settings, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, short, warn
 from nomadpy.models.network.service_tags import ELECTED_TAG
 

@@ -7,12 +7,12 @@ import functools
 import os
 from collections.abc import Mapping
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.routes.jobs import job_document
 from nomadpy.cli.commands import stack_env, stack_releases, stack_run, stack_services, up
 from nomadpy.cli.commands.ingress.traffic import stack_requests, stack_traffic
 from nomadpy.cli.core.command import Call, Command
-from nomadpy.cli.core.flags import Flag, UsageError, parse, text
+from nomadpy.cli.core.flags import Flag, parse, text
 from nomadpy.importers.model import slug
 from nomadpy.stacks.building.directory import current_project, current_stack
 from nomadpy.stacks.jobs import stack_jobs

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, Options, number, text
 from nomadpy.cli.core.output import say, section, short, table, warn
 
 

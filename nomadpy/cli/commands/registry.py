@@ -5,9 +5,9 @@ from __future__ import annotations
 import getpass
 import sys
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import UsageError, text
+from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import age, say, table, warn
 from nomadpy.local.registries import DENIED, login_status

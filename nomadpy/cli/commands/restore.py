@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.cluster.remote.commands import CHECK_FLAGS, INIT_FLAGS, VERBOSE_INSTALL
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import say, stamp
 from nomadpy.runtime.units import SECOND
 

@@ -6,9 +6,9 @@ import json
 from typing import Any
 
 from nomadpy.api_client.client import escaped
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import number, text
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_alloc, say_none
 from nomadpy.cli.core.output import pairs, say, short, stamp, table, warn
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.monitoring.placement import failures
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import UsageError, many, number, text
-from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.cli.core.flags import many, number, text
+from nomadpy.cli.core.output import say, section, table
 from nomadpy.cli.files import job_file
+from nomadpy.runtime.printable import each_line
 
 Row = dict[str, Any]
 

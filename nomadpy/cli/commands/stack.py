@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 
 from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.views import views
 from nomadpy.cli.commands.importing import (
     APPLYING,
@@ -20,7 +21,7 @@ from nomadpy.cli.commands.importing import (
     named_stack,
 )
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, Options, many, text
 from nomadpy.cli.core.output import age, say, section, short, table
 from nomadpy.cli.core.terminal import is_terminal
 from nomadpy.cli.progress.display import is_live

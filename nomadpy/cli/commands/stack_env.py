@@ -6,16 +6,17 @@ import contextlib
 import os
 import re
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.routes.variables import read_items
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.importing import single_namespace
 from nomadpy.cli.commands.variable import described
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many
-from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import each_line, say, warn
+from nomadpy.cli.core.flags import Flag, many
+from nomadpy.cli.core.output import say, warn
 from nomadpy.importers.model import slug
 from nomadpy.models.stacks.variables import variables_path
+from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.building.sources import read_env_files
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.stored_inputs import change_variables, unused_variables, variable_states

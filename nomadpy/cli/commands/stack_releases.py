@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.importing import ALLOW_DATA_LOSS, LOCKING, deploy_lock, named_stack
 from nomadpy.cli.commands.stack_env import warn_of_pending
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many
-from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import age, each_line, say, section, table, warn
+from nomadpy.cli.core.flags import Flag, many
+from nomadpy.cli.core.output import age, say, section, table, warn
 from nomadpy.cli.progress.display import wrapped
 from nomadpy.cli.progress.stacks import (
     conclude,
@@ -21,7 +22,7 @@ from nomadpy.cli.progress.stacks import (
 )
 from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.image_pins import ServiceImage
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.operations.rollback import plan_rollback
 from nomadpy.stacks.operations.status import (
     ReleaseSummary,

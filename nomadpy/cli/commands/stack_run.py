@@ -9,9 +9,10 @@ import shlex
 import signal
 import sys
 
+from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.models.allocations.attach import ATTACH_COMMAND
 from nomadpy.stacks.one_off import Overrides, Service
 from nomadpy.stacks.operations.services import (

@@ -13,7 +13,7 @@ from functools import partial
 
 import msgspec
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
 from nomadpy.cli.commands.importing import LOCKING, deploy_lock, named_stack
 from nomadpy.cli.commands.job import logs as job_logs
@@ -24,7 +24,7 @@ from nomadpy.cli.commands.stack_env import warn_of_pending
 from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import CONFIRMED, DETACH, JSON, Call, command
-from nomadpy.cli.core.flags import UsageError, many, number, text
+from nomadpy.cli.core.flags import many, number, text
 from nomadpy.cli.core.output import say, table
 from nomadpy.cli.progress.stacks import follow_stack, with_stack_screen
 from nomadpy.importers.model import slug

@@ -7,10 +7,10 @@ from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE, __version__
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.alloc.files import frames
 from nomadpy.cli.core.command import GENERAL, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import pairs, say, section, table

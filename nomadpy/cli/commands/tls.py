@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.flags import Flag, many, number, text
 from nomadpy.cli.core.output import now_ns, pairs, say
 from nomadpy.runtime.errors import NomadError
 

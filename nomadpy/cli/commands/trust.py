@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring import ca_rotation
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, section, short, stamp_text, table, warn
 
 Row = dict[str, Any]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import dataclasses
 import sys
 
+from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.importing import (
     ALLOW_DATA_LOSS,
     APPLYING,
@@ -17,8 +19,7 @@ from nomadpy.cli.commands.importing import (
     sources_of,
 )
 from nomadpy.cli.core.command import CONFIRMED, DETACH, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.output import say
 from nomadpy.cli.core.terminal import is_terminal
 from nomadpy.cli.files.variable_flags import VARIABLES

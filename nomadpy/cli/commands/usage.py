@@ -8,7 +8,8 @@ from typing import Any
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import find_job, find_node, say_none
-from nomadpy.cli.core.output import duration, pairs, say, section, short, size, stamp, table, warn
+from nomadpy.cli.core.output import duration, pairs, say, section, short, stamp, table, warn
+from nomadpy.runtime.printable import size
 from nomadpy.runtime.units import SECOND
 
 Json = dict[str, Any]

@@ -8,10 +8,10 @@ from typing import Any, BinaryIO, NoReturn
 from urllib.parse import quote
 
 from nomadpy.api_client.client import Client, Response
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call, by_template, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import say, stamp, table, warn

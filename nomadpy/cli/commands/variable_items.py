@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.variable import _send, decoded, described, path_of
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import UsageError
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say
 from nomadpy.runtime.printable import one_line
 

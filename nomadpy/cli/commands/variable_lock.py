@@ -17,10 +17,10 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client, Response
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.commands.variable import decoded, described, path_of
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.runtime.clock import SystemClock

@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from typing import Any
 
 from nomadpy.api_client.client import Client, Query
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.volume_conflicts import conflicts_of
 from nomadpy.api_client.monitoring.volume_operations import read_volume
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.api_client.volume_replicas import replication_status
 from nomadpy.api_client.volumes import wait_until_offered
 from nomadpy.cli.commands import csi_volume
 from nomadpy.cli.commands.job.status import allocs_table
 from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import (
     UUID_LENGTH,
     Row,
@@ -26,23 +26,13 @@ from nomadpy.cli.core.id_lookup import (
     in_namespace,
     say_none,
 )
-from nomadpy.cli.core.output import (
-    age,
-    each_line,
-    pairs,
-    say,
-    section,
-    short,
-    size,
-    stamp,
-    table,
-    warn,
-)
+from nomadpy.cli.core.output import age, pairs, say, section, short, stamp, table, warn
 from nomadpy.cli.files import csi_spec
 from nomadpy.cli.files.volume_spec import EXAMPLE_HCL, EXAMPLE_JSON, read_spec
 from nomadpy.local.text_input import read_file, write_new
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub
 from nomadpy.models.nodes.volume_replica import ReplicationStatus
+from nomadpy.runtime.printable import each_line, size
 from nomadpy.runtime.units import duration_in_words, interval_in_words
 
 _TYPE = text("type", "The volume type: host or csi.", "type")

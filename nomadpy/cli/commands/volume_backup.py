@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from nomadpy.api_client.errors import ignoring_status
 from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.volume import NoVolumeError, find_volume
 from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace
 from nomadpy.cli.core.output import say, short, stamp, table, warn
 

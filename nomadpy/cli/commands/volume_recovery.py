@@ -6,12 +6,12 @@ import sys
 from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import Row, full_node_id, in_namespace, note_hidden
 from nomadpy.cli.core.output import age, agreed, pairs, say, short, stamp, table, warn
 

@@ -5,17 +5,19 @@ from __future__ import annotations
 import msgspec
 
 from nomadpy.api_client import volume_replicas as replicas
+from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
 from nomadpy.api_client.views import view
 from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.commands.volume_recovery import YES, confirm_loss, source_rows
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import in_namespace
-from nomadpy.cli.core.output import age, pairs, say, short, size, stamp, table, warn
+from nomadpy.cli.core.output import age, pairs, say, short, stamp, table, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.volume_replica import FAILOVER_COST, ReplicationPolicy
+from nomadpy.runtime.printable import size
 from nomadpy.runtime.units import duration_in_words
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import shlex
 
-from nomadpy.api_client.errors import if_interrupted
+from nomadpy.api_client.errors import UsageError, if_interrupted
 from nomadpy.api_client.monitoring import volume_conflicts
 from nomadpy.api_client.views import view
 from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.commands.volume_recovery import YES, confirm_loss
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import UsageError, text
+from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import say
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 

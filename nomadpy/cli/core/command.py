@@ -7,17 +7,8 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.flags import (
-    Flag,
-    Options,
-    UnknownFlagError,
-    UsageError,
-    help_lines,
-    parse,
-    text,
-    wrapped,
-)
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.cli.core.flags import Flag, Options, UnknownFlagError, help_lines, parse, text, wrapped
 from nomadpy.cli.core.output import agreed, say, say_json, show_event
 
 if TYPE_CHECKING:

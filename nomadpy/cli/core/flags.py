@@ -11,7 +11,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from nomadpy.api_client.errors import UsageError as UsageError
+from nomadpy.api_client.errors import UsageError
 
 _NUMBER = re.compile(r"-\d+(\.\d+)?")
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})

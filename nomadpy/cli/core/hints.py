@@ -5,9 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 
-from nomadpy.api_client.settings import DEFAULT_NAMESPACE as DEFAULT_NAMESPACE
-from nomadpy.api_client.settings import DEFAULT_REGION as DEFAULT_REGION
-from nomadpy.api_client.settings import format_command as format_command
 from nomadpy.cli.core.flags import Options
 
 _LOCAL_COMMANDS = r"(agent|cluster (init|join)|completion|context|doctor|node cleanup|operator snapshot (keygen|state)|tls)( |$)"

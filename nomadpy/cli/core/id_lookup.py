@@ -7,7 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.core.hints import format_command
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.id_suggestions import known_ids, similar_name
 from nomadpy.cli.core.output import say, short, table, warn
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.hints import format_command
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.output import short
 from nomadpy.runtime.printable import one_line
 

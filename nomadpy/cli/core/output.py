@@ -14,9 +14,7 @@ from typing import Any, TextIO
 
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.runtime.clock import SystemClock
-from nomadpy.runtime.printable import each_line as each_line
 from nomadpy.runtime.printable import one_line, printable
-from nomadpy.runtime.printable import size as size
 
 _UNITS = (
     (86_400_000_000_000, "d"),

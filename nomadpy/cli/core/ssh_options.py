@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from nomadpy.cli.core.flags import Options, UsageError
+from nomadpy.api_client.errors import UsageError
+from nomadpy.cli.core.flags import Options
 
 _MAX_OPTIONS = 32
 _MAX_LENGTH = 4096

@@ -12,16 +12,15 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.placement import advice, failures, waits
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.monitoring.task_failure import health_notes, task_failures
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import each_line, say, short, stamp
+from nomadpy.cli.core.output import say, short, stamp
 from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.deployment_rows import deployed_table
 from nomadpy.cli.progress.live_view import LiveView
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.models.statuses import AUTO_REVERTED, EVAL_TERMINAL, PLACED_DESPITE
-from nomadpy.models.statuses import NOT_PLACED as NOT_PLACED
-from nomadpy.runtime.printable import one_line
+from nomadpy.models.statuses import AUTO_REVERTED, EVAL_TERMINAL, NOT_PLACED, PLACED_DESPITE
+from nomadpy.runtime.printable import each_line, one_line
 
 DEPLOYED = ("successful", "failed", "cancelled")
 INTERRUPTED = 130

@@ -16,9 +16,9 @@ from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.progress import Meter, ProgressEvent
 from nomadpy.api_client.routes.runs import read_run
 from nomadpy.api_client.run_files import downloads
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import duration, say, section, show_event, table, warn
 from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.models.jobs.run import QUEUED, SUCCEEDED, TIMED_OUT, Run, RunInstance

@@ -13,7 +13,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.output import each_line, say, table, warn
+from nomadpy.cli.core.output import say, table, warn
 from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.cli.progress.display import is_live, wrapped
 from nomadpy.cli.progress.follow import INTERRUPTED, Follower
@@ -26,6 +26,7 @@ from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import NOT_PLACED
+from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History

@@ -11,8 +11,6 @@ from typing import Any
 from nomadpy.hcl.durations import go_quote
 from nomadpy.runtime.regexp import total_error
 
-MAX_COUNT = 50_000
-"""The default for `server { job_max_count }`, the allocation limit per job. It matches Nomad's."""
 MAX_GROUPS = 1_000
 MAX_TASKS = 2_000
 MAX_RULES = 1_000

@@ -17,7 +17,7 @@ KEPT_IMAGES_ITEM = "images"
 """The record's item that lists the registry images of earlier releases, which the servers keep."""
 VERSION_ITEM = "version"
 RECORD_VERSION = 2
-"""A writer that states a version keeps the fields that it does not know. Versions 0.3.0 and earlier do neither."""
+"""A writer that states a version keeps the fields that it does not know."""
 
 
 def record_path(stack: str) -> str:

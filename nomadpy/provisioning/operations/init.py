@@ -9,10 +9,9 @@ from typing import NamedTuple
 from nomadpy.api_client import contexts
 from nomadpy.api_client.contexts import Context
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.logins import Login, private_directory
 from nomadpy.local import snapshot_keys
-from nomadpy.provisioning import inventory
 from nomadpy.provisioning.features import enable_acme, report_network
-from nomadpy.provisioning.inventory import Login
 from nomadpy.provisioning.operations.add import check_names, finish_joining, new_destinations
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host
@@ -111,7 +110,7 @@ class Init(Operation[InitOptions]):
         if options.context:
             contexts.validate(Context(options.context, "https://localhost"))
         # Fail now if the context could not be saved at the end.
-        inventory.private_directory("hosts")
+        private_directory("hosts")
         taken = [context.name for context in contexts.list_contexts()]
         self._bundle = load_bundle(options.wheels, self.progress)
         hosts = self.hosts.open_many(list(map(Login, destinations)))

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.logins import Login, saved_login
 from nomadpy.api_client.monitoring.volume_operations import move_volumes
 from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
 from nomadpy.api_client.routes.volumes import list_volumes
@@ -19,7 +20,7 @@ from nomadpy.models.cluster.trust import RevocationStub
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.provisioning import inventory, maintenance
-from nomadpy.provisioning.inventory import Login, Member
+from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.former_addresses import close_firewalls
 from nomadpy.provisioning.remote.hosts import Connections, Host
@@ -297,10 +298,10 @@ def _former_login(
         destination = login.destination.removeprefix("ssh://") if login else host_name
         return name in (host_name, destination, destination.rpartition("@")[2])
 
-    if any(name == m.address or matches(m.name, inventory.saved_login(m.id)) for m in members):
+    if any(name == m.address or matches(m.name, saved_login(m.id)) for m in members):
         return None
     for revocation in sorted(revocations, key=lambda row: -row.create_index):
-        if (login := inventory.saved_login(revocation.id)) and matches(revocation.name, login):
+        if (login := saved_login(revocation.id)) and matches(revocation.name, login):
             return login
     return None
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.logins import saved_login
 from nomadpy.config.addresses import split_host_port
 from nomadpy.models.nodes.node import Node, is_rebooting
 from nomadpy.postgres.operations import scale
@@ -196,7 +197,7 @@ class Replace(ClusterOperation[ReplaceOptions]):
 
     def _has_old_address(self, new: Host) -> bool:
         """Behind NAT, only the SSH destination shows a host's public address."""
-        login = inventory.saved_login(self._old.ids[0])
+        login = saved_login(self._old.ids[0])
         matches = [
             address == split_host_port(new.agent.advertised)[0] for address in self._old_addresses
         ]

@@ -13,9 +13,9 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.provisioning import inventory
+from nomadpy.api_client.logins import Login, remember, saved_login
 from nomadpy.provisioning.bundle import Bundle
-from nomadpy.provisioning.inventory import Login, Member
+from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.progress import Progress, Report
 from nomadpy.provisioning.remote.facts import AgentFacts, HostFacts
 from nomadpy.provisioning.ssh import Session, host_source, parse_destination
@@ -100,7 +100,7 @@ class Host(Session):
 
     def remember(self) -> None:
         """Save the login for later commands."""
-        inventory.remember(self.ids, self.destination, self.options)
+        remember(self.ids, self.destination, self.options)
 
     def install_packages(self, names: list[str]) -> None:
         """Install distribution packages, with a warning for each that cannot be."""
@@ -177,7 +177,7 @@ class Connections(ExitStack):
 
     def open_saved(self, members: Sequence[Member], limit: int) -> list[Host]:
         """Connect to the members that this machine has a login for, and leave out those that fail."""
-        logins = filter(None, (inventory.saved_login(member.id) for member in members))
+        logins = filter(None, (saved_login(member.id) for member in members))
         hosts = []
         for login in list(dict.fromkeys(logins))[:limit]:
             with suppress(CliError):
@@ -202,7 +202,7 @@ class Connections(ExitStack):
 
     def login(self, member: Member) -> Login:
         """Return a member's saved login, or else one for its advertised address."""
-        return inventory.saved_login(member.id) or Login(f"{self._user}@{member.address}")
+        return saved_login(member.id) or Login(f"{self._user}@{member.address}")
 
     def open_member(self, member: Member) -> Host:
         """Connect to a member's host. Raises CliError if another host responds."""

@@ -8,13 +8,14 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.logins import Login, saved_login
 from nomadpy.api_client.monitoring.volume_operations import follow_operation
 from nomadpy.api_client.routes.nodes import read_node
 from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.nodes.node import Node, is_suspect
 from nomadpy.postgres.hosts import replicated_databases
 from nomadpy.provisioning import inventory, maintenance, replacement
-from nomadpy.provisioning.inventory import Login, Member
+from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.hosts import Connections
 from nomadpy.provisioning.remote.operation import lasting_problem
@@ -143,7 +144,7 @@ def require_dead(
     node = read_node(client, old.node_id) if has_node else None
     if any(member.is_up and (member.is_server or not is_suspect(node)) for member in roles):
         raise _still_running(old)
-    login = connections.login(roles[0]) if roles else inventory.saved_login(old.ids[0])
+    login = connections.login(roles[0]) if roles else saved_login(old.ids[0])
     if login and not old.is_revoked:
         require_silent(client, connections, old, login)
 

@@ -15,7 +15,6 @@ from nomadpy.acl.principal import Principal
 from nomadpy.fsm.commands import WarmRunStart
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
-from nomadpy.models.calls import JobWrite
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.settings import ClientSettings
 from nomadpy.models.jobs.job import Job
@@ -98,8 +97,6 @@ class Extensions(msgspec.Struct, frozen=True):
     """One server's extension points."""
 
     # Jobs
-    job_rewrites: list[Callable[[JobWrite], tuple[JobWrite, list[str]]]] = []
-    """Complete a registration request before admission. Each returns the request and warnings."""
     admission_rules: list[AdmissionRule] = []
     job_policies: list[JobPolicy] = []
     health_checks: list[HealthCheck] = []
@@ -114,8 +111,6 @@ class Extensions(msgspec.Struct, frozen=True):
     # Variables and keys
     variable_checks: list[VariableCheck] = []
     """Each takes a variable's path and items, and returns why they cannot be written, or ""."""
-    variable_rewrites: list[Callable[[str, str, Items], Items]] = []
-    """Each takes a variable's namespace, path and new items, and returns the items to store."""
     resealers: list[Callable[[list[RootKey]], Awaitable[int]]] = []
     """Each re-encrypts its rows that use these root keys, and returns their number."""
 

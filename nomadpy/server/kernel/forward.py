@@ -17,12 +17,12 @@ import msgspec
 from nomadpy.models.calls import IndexRequest
 from nomadpy.models.calls.to_agents import NodeRead, RelayedRead
 from nomadpy.models.envelope import Answer, WriteOptions
+from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler, StreamHandler
 from nomadpy.rpc.method import Method, Q, R, StreamMethod
 from nomadpy.rpc.methods import METHODS, client, servers
-from nomadpy.rpc.network import Identity
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import (

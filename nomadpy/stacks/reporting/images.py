@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import views
+from nomadpy.local.docker_logins import has_docker_login
 from nomadpy.models.base import Wire
 from nomadpy.models.image_pins import ImagePin, ServiceImage, changes_image, pin_of, pins_of
 from nomadpy.models.jobs.job import Job
@@ -126,7 +127,7 @@ def _checked_privately(row: ServiceImage, pin: ImagePin) -> ServiceImage:
         problem = "the release did not record its digest, which `nomadpy up -pull` does"
         return replace(row, latest="", check_problem=problem)
     name = parse_image(pin.tag)
-    if row.latest or not registries.has_docker_login(name.registry):
+    if row.latest or not has_docker_login(name.registry):
         return row
     manifest = registries.own_manifest(name)
     problem = "" if manifest.digest else manifest.problem

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from nomadpy.models.network.middleware import ForwardAuth, Middleware
-from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.ingress_world import HOST, ingress_node, route
 from tests.support.waiting import until

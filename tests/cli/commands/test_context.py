@@ -13,9 +13,9 @@ import pytest
 from nomadpy.api_client import client, contexts
 from nomadpy.api_client.contexts import Context, save_context
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Options
-from nomadpy.cli.core.hints import format_command
 from tests.support.cli.faking import fake_agent, run
 
 PROD = Context("prod", "https://127.0.0.1:1", "secret", "PEM", "shop", ssh="root@127.0.0.1")

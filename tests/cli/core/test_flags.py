@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.cli.core.flags import Flag, UsageError, many, number, parse, text
+from nomadpy.api_client.errors import UsageError
+from nomadpy.cli.core.flags import Flag, many, number, parse, text
 
 FLAGS = (Flag("detach", ""), text("region", ""), number("n", ""), many("var", ""))
 

@@ -15,9 +15,9 @@ from nomadpy.acl.principal import OPEN, Principal
 from nomadpy.daemon.diagnostics.debug_endpoints import Inspection, profile, shown_arguments
 from nomadpy.daemon.diagnostics.host_facts import shown_environment
 from nomadpy.models.calls import Inspect
+from nomadpy.pki.roles import Identity
 from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
-from nomadpy.rpc.network import Identity
 from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError, UnsupportedError
 from nomadpy.runtime.stack_dump import all_stacks
 from tests.support.agent_process import AgentProcess

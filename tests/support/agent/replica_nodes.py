@@ -17,9 +17,9 @@ from nomadpy.models import calls
 from nomadpy.models.calls.volume_replicas import ReplicaRequest, ReplicatedVolume, ReplicaTransfer
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.jobs.task_blocks import VolumeMount
+from nomadpy.pki.roles import Identity
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
 from nomadpy.rpc.methods import client
-from nomadpy.rpc.network import Identity
 from nomadpy.runtime.clock import SystemClock
 from tests.support.agent.agent_world import World, allocation, host_alloc_id, task
 

@@ -15,7 +15,8 @@ import requests
 from nomadpy.config.addresses import join_host_port
 from nomadpy.demo.client import until
 from nomadpy.demo.cluster import free_ports
-from nomadpy.pki.issuing import create_ca, issue_certificate
+from nomadpy.pki.certificate_authority import create_ca
+from nomadpy.pki.issuing import issue_certificate
 from nomadpy.runtime.clock import SystemClock
 
 

@@ -6,8 +6,9 @@ import re
 from typing import Any
 
 from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, section, table, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file, read_json, with_numbers

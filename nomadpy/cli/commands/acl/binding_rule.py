@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import escaped
+from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.acl.auth_method import TOKENS_REMAIN
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import pairs, say, stamp_text, table, warn
 
 _FIELDS = {"description": "Description", "selector": "Selector", "bind-type": "BindType"} | {

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.acl.token import show
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import UsageError, text
+from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_file
 

@@ -14,8 +14,7 @@ from types import TracebackType
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.flags import UsageError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.runtime.entropy import SystemEntropy
 
 PATH = "/oidc/callback"

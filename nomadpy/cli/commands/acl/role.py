@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.errors import ApiError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import exact_id, note_hidden
 from nomadpy.cli.core.output import pairs, say, table
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.errors import ApiError, UsageError
 from nomadpy.api_client.routes.run_tokens import create_run_token
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, Options, many, text
 from nomadpy.cli.core.id_lookup import exact_id, find_by_prefix, rows_named
 from nomadpy.cli.core.output import pairs, say, stamp, stamp_text, table, warn
 from nomadpy.hcl.durations import duration_or_none

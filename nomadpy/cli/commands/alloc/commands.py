@@ -14,21 +14,10 @@ from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import find_alloc
 from nomadpy.cli.core.open_ui import UI, open_page
-from nomadpy.cli.core.output import (
-    age,
-    each_line,
-    pairs,
-    say,
-    section,
-    short,
-    size,
-    stamp,
-    stamp_text,
-    table,
-)
+from nomadpy.cli.core.output import age, pairs, say, section, short, stamp, stamp_text, table
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line, size
 
 Row = dict[str, Any]
 TASK = text("task", "The task name. Optional if the allocation has only one task.", "task-name")

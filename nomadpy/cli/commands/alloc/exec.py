@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.permission_errors import DENIED, explained
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.commands.alloc.files import chosen_alloc
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import find_alloc
 
 if TYPE_CHECKING:

@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.monitoring.task_failure import reason
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import current_allocs, find_alloc, find_job, in_namespace
-from nomadpy.cli.core.output import say, short, size, stamp_text, table, warn
-from nomadpy.runtime.printable import one_line
+from nomadpy.cli.core.output import say, short, stamp_text, table, warn
+from nomadpy.runtime.printable import one_line, size
 
 _BYTES_PER_LINE = 120  # estimated line length, used to seek back for -n
 _FOLLOW = (

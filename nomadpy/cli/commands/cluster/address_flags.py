@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nomadpy.cli.core.flags import UsageError
+from nomadpy.api_client.errors import UsageError
 from nomadpy.config.addresses import is_any, is_ip, split_host_port
 from nomadpy.runtime.errors import NomadError
 

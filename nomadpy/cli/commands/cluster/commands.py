@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.cluster.address_flags import advertised_host, public_address
 from nomadpy.cli.commands.cluster.remote.commands import (
     ADDRESS_FLAGS,
@@ -17,7 +17,7 @@ from nomadpy.cli.commands.cluster.remote.commands import (
     VERBOSE_INSTALL,
 )
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.output import now_ns, say, show_event, warn
 from nomadpy.cli.core.unsupported import require_linux
 from nomadpy.provisioning.local.machine import ADOPTED_CONFIG, Machine, configuration, defaults_text

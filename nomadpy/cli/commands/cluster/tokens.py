@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import say, stamp_text, table, warn
 from nomadpy.hcl.durations import duration_or_none
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring import certificate_renewals
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError
-from nomadpy.cli.core.output import each_line, say, section, stamp, table
+from nomadpy.cli.core.flags import Flag
+from nomadpy.cli.core.output import say, section, stamp, table
 from nomadpy.local.text_input import read_file
+from nomadpy.runtime.printable import each_line
 
 
 @command(

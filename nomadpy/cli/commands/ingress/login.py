@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 from typing import Any
 
-from nomadpy.api_client.errors import CliError, ignoring_status
+from nomadpy.api_client.errors import CliError, UsageError, ignoring_status
 from nomadpy.api_client.namespaces import requires_group_network
 from nomadpy.api_client.oidc_discovery import supported_scopes
 from nomadpy.cli.commands.ingress.middleware import define
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, Options, many, text
 from nomadpy.cli.core.output import say, warn
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim
 from nomadpy.importers.model import reference

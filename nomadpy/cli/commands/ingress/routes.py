@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.cli.core.output import say, section, table
+from nomadpy.runtime.printable import each_line
 
 
 @command(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from nomadpy.cli.core.output import duration, pairs, size, stamp, table
+from nomadpy.cli.core.output import duration, pairs, stamp, table
 from nomadpy.models.network.requests import (
     Figures,
     LoggedRequest,
@@ -14,7 +14,7 @@ from nomadpy.models.network.requests import (
     ServiceRequests,
 )
 from nomadpy.models.usage import UsageHistory
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import one_line, size
 from nomadpy.runtime.units import SECOND
 
 MAX_PATHS = 5

@@ -8,14 +8,14 @@ from functools import partial
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import ApiError, CliError, LocalFileError, if_interrupted
+from nomadpy.api_client.errors import ApiError, CliError, LocalFileError, UsageError, if_interrupted
 from nomadpy.api_client.routes.runs import find_run, read_run, submit_run
 from nomadpy.api_client.run_files.uploads import default_name, find_inputs
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.runs import OUTPUT, WAIT
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import UsageError, many, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import many, number, text
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import pairs, say

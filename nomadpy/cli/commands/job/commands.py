@@ -7,7 +7,8 @@ import re
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.csi_plugins import plugin_warnings
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.job.parent import next_launch
@@ -15,8 +16,7 @@ from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import is_spread
 from nomadpy.cli.commands.job.urls import show_urls
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, number
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import agreed, say, warn

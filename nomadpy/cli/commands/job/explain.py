@@ -13,9 +13,10 @@ from nomadpy.cli.commands.node.load import LOAD_HEADER, load_rows, tasks_use
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import number
 from nomadpy.cli.core.id_lookup import find_eval, find_job, in_namespace
-from nomadpy.cli.core.output import each_line, say, section, short, table, warn
+from nomadpy.cli.core.output import say, section, short, table, warn
 from nomadpy.cli.files import job_file
 from nomadpy.models.nodes.outside_load import Load
+from nomadpy.runtime.printable import each_line
 
 Row = dict[str, Any]
 

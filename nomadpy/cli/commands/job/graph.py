@@ -6,8 +6,8 @@ from typing import Any
 
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.id_lookup import find_job
-from nomadpy.cli.core.output import each_line, say, section, table
-from nomadpy.runtime.printable import one_line
+from nomadpy.cli.core.output import say, section, table
+from nomadpy.runtime.printable import each_line, one_line
 
 Row = dict[str, Any]
 _Key = tuple[str, str]

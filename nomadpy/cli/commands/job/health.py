@@ -7,11 +7,11 @@ from typing import Any
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.rows import running_of
-from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import age, each_line, pairs, say, section, stamp
+from nomadpy.cli.core.output import age, pairs, say, section, stamp
 from nomadpy.cli.progress.stderr_tail import stderr_tail
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 
 Row = dict[str, Any]
 _FINISHED = ("succeeded", "failed", "stopped")

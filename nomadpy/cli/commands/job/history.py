@@ -7,12 +7,13 @@ from operator import itemgetter
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
-from nomadpy.cli.core.output import each_line, pairs, say, stamp
+from nomadpy.cli.core.output import pairs, say, stamp
 from nomadpy.jobspec.diff_text import diff_lines
+from nomadpy.runtime.printable import each_line
 
 Row = dict[str, Any]
 

@@ -11,10 +11,10 @@ from typing import Any
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_job
 from nomadpy.cli.core.output import warn
 from nomadpy.runtime.clock import SystemClock

@@ -8,16 +8,16 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.placement import advice, failures, waits
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.preserved import PRESERVE, preserved, repeated
 from nomadpy.cli.commands.job.regions import regions_of
 from nomadpy.cli.core.command import TEMPLATE, VERBOSE, Call, by_template, command
 from nomadpy.cli.core.flags import Flag
-from nomadpy.cli.core.hints import format_command
-from nomadpy.cli.core.output import each_line, say, say_json, short, warn
+from nomadpy.cli.core.output import say, say_json, short, warn
 from nomadpy.cli.files import job_file
 from nomadpy.cli.files.variable_flags import VARIABLES, as_given, variables
 from nomadpy.jobspec.diff_text import diff_lines
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 
 CHANGES = 1
 

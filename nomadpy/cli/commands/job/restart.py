@@ -8,17 +8,17 @@ from collections.abc import Callable
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.alloc_checks import (
     read_services,
     wait_for_checks,
     watched_services,
 )
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import agreed, duration, say, short, stamp, warn
 from nomadpy.hcl.durations import duration_or_none

@@ -12,9 +12,10 @@ from urllib.parse import quote
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.hints import format_command, target_flags
+from nomadpy.cli.core.hints import target_flags
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, warn
 from nomadpy.local.text_input import read_file, write_new

@@ -7,6 +7,7 @@ from typing import Any
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.placement import failures, waits
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.job.health import health_pairs, show_last_run, show_stderr
 from nomadpy.cli.commands.job.parent import (
     is_parent,
@@ -20,23 +21,11 @@ from nomadpy.cli.commands.job.rows import jobs_table, status_of
 from nomadpy.cli.commands.job.urls import show_urls
 from nomadpy.cli.core.command import JSON, TEMPLATE, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.id_lookup import find_job, in_namespace, say_none
 from nomadpy.cli.core.open_ui import UI, job_page, open_page
-from nomadpy.cli.core.output import (
-    age,
-    each_line,
-    pairs,
-    say,
-    say_json,
-    section,
-    short,
-    stamp,
-    table,
-    warn,
-)
+from nomadpy.cli.core.output import age, pairs, say, say_json, section, short, stamp, table, warn
 from nomadpy.cli.progress.deployment_rows import deployed_table, waiting_lines
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 
 Row = dict[str, Any]
 _SUMMARY = ("Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unknown")
@@ -255,7 +244,7 @@ def _source(call: Call, stub: Row, version: str) -> str:
         ) from error
     source = str(submission["Source"]).removesuffix("\n")
     from nomadpy.local.hcl_job import run_with
-    from nomadpy.models.user_secrets import REDACTED
+    from nomadpy.models.network.secret_tags import REDACTED
 
     if source == REDACTED:
         raise CliError(

@@ -6,7 +6,8 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.cli.core.output import each_line, section, warn
+from nomadpy.cli.core.output import section, warn
+from nomadpy.runtime.printable import each_line
 
 _MAX_SHOWN = 10
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_job, in_namespace
 from nomadpy.cli.core.output import say
 from nomadpy.cli.progress.follow import Follower

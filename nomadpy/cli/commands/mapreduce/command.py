@@ -10,11 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.namespaces import requires_group_network
 from nomadpy.cli.commands.mapreduce.options import FLAGS, bounded, run_of
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import UsageError
 from nomadpy.cli.core.output import say, section, table, warn
 from nomadpy.mapreduce.coordinator import Coordinator, Run
 from nomadpy.mapreduce.job import LEASE_S, Workers, job_of

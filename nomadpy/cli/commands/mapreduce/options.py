@@ -6,8 +6,8 @@ import codecs
 import contextlib
 from pathlib import Path
 
-from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
+from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.cli.core.flags import Flag, Options, many, number, text
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.mapreduce import splits

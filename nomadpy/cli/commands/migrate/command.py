@@ -9,17 +9,18 @@ from collections import Counter
 from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client, Settings
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.commands.migrate.move import MOVE_FLAGS, move_options, run_move, show_differences
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
-from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.cli.core.flags import Flag, many, text
+from nomadpy.cli.core.output import say, section, table
 from nomadpy.migration import consul_kv, consul_services
 from nomadpy.migration.copying import KINDS, NOT_TAKEN, Outcome, copy_all
 from nomadpy.migration.kinds import Setting
 from nomadpy.migration.reading import rows_of
 from nomadpy.migration.vault_source import VaultSource
 from nomadpy.runtime.errors import ConfigError
+from nomadpy.runtime.printable import each_line
 
 ANSWER_S = 60.0
 _ADDRESS = re.compile(

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.flags import Flag, Options, UsageError, text
-from nomadpy.cli.core.output import each_line, say, section, warn
+from nomadpy.cli.core.flags import Flag, Options, text
+from nomadpy.cli.core.output import say, section, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.migration.copying import NOT_TAKEN, Outcome
 from nomadpy.migration.kinds import Setting
 from nomadpy.migration.move_plan import MoveOptions, MovePlan
 from nomadpy.migration.moving import Move
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import each_line, one_line
 
 MOVE_FLAGS = (
     text(

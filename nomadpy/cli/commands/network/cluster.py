@@ -8,7 +8,8 @@ from typing import Any
 from nomadpy.api_client.monitoring.tunnels import settled_tunnel_problems, tunnel_problems
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
-from nomadpy.cli.core.output import each_line, pairs, say, section, short, table, warn
+from nomadpy.cli.core.output import pairs, say, section, short, table, warn
+from nomadpy.runtime.printable import each_line
 
 _CONFIGURATION = "/v1/network/configuration"
 

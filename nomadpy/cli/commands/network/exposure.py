@@ -6,9 +6,10 @@ import msgspec
 
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
-from nomadpy.cli.core.output import each_line, say, section, table
+from nomadpy.cli.core.output import say, section, table
 from nomadpy.doctor.exposure import PATH, check_exposure, endpoint, merge_nodes
 from nomadpy.models.network.exposure import Exposure
+from nomadpy.runtime.printable import each_line
 
 
 @command(

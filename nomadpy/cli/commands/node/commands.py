@@ -5,11 +5,11 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.node.drain_progress import follow_drain
 from nomadpy.cli.commands.node.status import self_node
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.output import agreed, say, short, warn
 from nomadpy.hcl.durations import duration_or_none

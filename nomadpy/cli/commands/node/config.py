@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import find_node
-from nomadpy.cli.core.output import each_line, pairs, say, section
+from nomadpy.cli.core.output import pairs, say, section
+from nomadpy.runtime.printable import each_line
 
 _META = "/v1/client/metadata"
 _NODE = text(

@@ -8,9 +8,9 @@ from typing import Any
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.node.status import drain_progress, why_it_stays
 from nomadpy.cli.core.command import Call
-from nomadpy.cli.core.hints import format_command
 from nomadpy.cli.core.output import say, short, stamp
 from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, wants_color
 from nomadpy.cli.progress.follow import INTERRUPTED

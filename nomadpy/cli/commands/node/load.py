@@ -6,8 +6,8 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.core.output import size
 from nomadpy.models.nodes.outside_load import Load
+from nomadpy.runtime.printable import size
 
 LOAD_HEADER = "Resource|Capacity|Reserved|Used|Outside Load"
 _LABELS = ("CPU", "Memory", "Disk")

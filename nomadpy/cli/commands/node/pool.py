@@ -6,11 +6,11 @@ import json
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.job.rows import jobs_table
 from nomadpy.cli.commands.node.status import nodes_table
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_by_name, name_table, note_hidden
 from nomadpy.cli.core.output import duration, pairs, say, section, stamp, table
 from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth

@@ -13,7 +13,7 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.open_ui import UI, open_page
-from nomadpy.cli.core.output import pairs, say, section, short, size, stamp_text, table
+from nomadpy.cli.core.output import pairs, say, section, short, stamp_text, table
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.nodes.dependencies import parse_failures
 from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE, NOT_RESPONDING, PRESSURE_ATTRIBUTE
@@ -24,7 +24,7 @@ from nomadpy.models.nodes.outside_load import (
     parse_load,
 )
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.runtime.printable import one_line
+from nomadpy.runtime.printable import one_line, size
 
 Row = dict[str, Any]
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.flags import Flag, many, number, text
 from nomadpy.cli.core.output import duration, pairs, say, section, stamp_text, table, warn
 
 _SWITCHES = {

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.alloc.files import frames
 from nomadpy.cli.core.command import VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, number, text
+from nomadpy.cli.core.flags import Flag, many, number, text
 from nomadpy.cli.core.output import now_ns, say, stamp
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.user_secrets import Redactor

@@ -8,10 +8,10 @@ import signal
 import threading
 from typing import TYPE_CHECKING, Any
 
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.commands.node.faults import FORMS, FaultApi, parse_fault
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, many, text
+from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.output import duration, say, table, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.runtime.clock import SystemClock

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from nomadpy.api_client.client import escaped
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import now_ns, say, short, stamp, table, warn
 from nomadpy.hcl.durations import duration_or_none
 

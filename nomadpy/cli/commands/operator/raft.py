@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import UsageError, number, text
+from nomadpy.cli.core.flags import number, text
 from nomadpy.cli.core.output import say
 
 _SERVER = (

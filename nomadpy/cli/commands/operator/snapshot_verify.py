@@ -6,7 +6,6 @@ import os
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups.encryption import generate_key
-from nomadpy.backups.verification import TIMEOUT_S as TIMEOUT_S
 from nomadpy.backups.verification import run_scratch_server
 from nomadpy.cli.commands.operator.snapshot import source_of
 from nomadpy.cli.commands.operator.snapshot_source import SOURCE_FLAGS, SOURCE_HELP

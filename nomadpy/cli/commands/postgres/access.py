@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.postgres.data import DATABASE
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import say
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.postgres import (

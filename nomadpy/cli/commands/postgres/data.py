@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import sys
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS
 from nomadpy.cli.commands.postgres.members import execute
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, text
+from nomadpy.cli.core.flags import Flag, text
 from nomadpy.postgres import (
     control,
     importing,

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
+from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.postgres.status import show_status
 from nomadpy.cli.commands.volume_recovery import confirm_loss
 from nomadpy.cli.core.command import Call, command
-from nomadpy.cli.core.flags import Flag, Options, UsageError, many, number, text
-from nomadpy.cli.core.hints import format_command
+from nomadpy.cli.core.flags import Flag, Options, many, number, text
 from nomadpy.cli.core.output import say, warn
 from nomadpy.postgres import (
     cluster_backups,

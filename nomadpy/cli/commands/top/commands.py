@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator
 
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.top.figures import Gatherer, Sample
 from nomadpy.cli.commands.top.table import (
     ORDERS,
@@ -22,7 +22,7 @@ from nomadpy.cli.commands.top.table import (
     summary,
 )
 from nomadpy.cli.core.command import JSON, Call, command
-from nomadpy.cli.core.flags import Flag, UsageError, number, text
+from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import say, table
 from nomadpy.cli.core.terminal import Line, Span, is_terminal, painted, size_of, wants_color
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from nomadpy.cli.commands.top.figures import Sample, Use, given_to, given_to_tasks, had_by
-from nomadpy.cli.core.output import short, size
+from nomadpy.cli.core.output import short
+from nomadpy.runtime.printable import size
 
 VIEWS = ("jobs", "allocs", "tasks", "nodes")
 ORDERS = ("cpu", "memory", "name")

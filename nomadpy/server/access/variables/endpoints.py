@@ -136,18 +136,14 @@ class Variables:
         """Write, delete, lock, renew or release a variable. Callers without read access never see
         items written by others.
         """
-        checks = self._core.extensions.variable_checks
-        check(request, checks)
+        check(request, self._core.extensions.variable_checks)
         namespace, permissions = request.options.namespace, context.principal.rights
         reads = permissions.allows_variable(namespace, request.path, "read")
         if request.op == "lock-renew":
             return await self._renew(request)
         if request.op == "set" and RELEASE_SUFFIX.search(request.path):
             self._check_release_edit(request, can_read=reads)
-        stored = self._rewritten(request) if request.op == "set" else request
-        if stored is not request:
-            check(stored, checks)
-        applied = await self._propose(stored)
+        applied = await self._propose(request)
         written = msgspec.convert(applied.value, Written)
         if written.conflict:
             return self._conflict(request, written, with_items=reads)
@@ -188,13 +184,6 @@ class Variables:
             error = InvalidRequestError if conflict == "lock" else ConflictError
             raise error(f'the variable "{path}" is locked or has just changed')
         return WrittenFile(version=version, problem=problem)
-
-    def _rewritten(self, request: calls.VariableApply) -> calls.VariableApply:
-        """Return the write with the items that the features want stored, or itself if they change none."""
-        items = request.items or {}
-        for rewrite in self._core.extensions.variable_rewrites:
-            items = rewrite(request.options.namespace, request.path, items)
-        return request if items is request.items else msgspec.structs.replace(request, items=items)
 
     def _check_release_edit(self, request: calls.VariableApply, *, can_read: bool) -> None:
         """Running tasks never see such an edit, so a leaked password would only seem to be rotated."""

@@ -5,10 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from nomadpy.server.applications.releases import alert_checks
-from nomadpy.server.applications.releases.earlier_clients import (
-    with_kept_fields,
-    with_kept_settings,
-)
 from nomadpy.server.applications.releases.endpoints import Releases
 from nomadpy.server.applications.releases.keeper import ReleaseKeeper
 from nomadpy.server.applications.releases.scaling import StackScaling
@@ -23,7 +19,5 @@ def register(server: CoreServer) -> None:
     server.add_endpoints(partial(Releases, job_writes=server.job_writes), StackScaling)
     server.duties.add(ReleaseKeeper(services))
     server.extensions.deployment_gates.append(deployment_gate)
-    server.extensions.job_rewrites.append(partial(with_kept_settings, services))
-    server.extensions.variable_rewrites.append(partial(with_kept_fields, services))
     server.extensions.alert_checks[alert_checks.failed_releases] = schema.RELEASES
     server.extensions.alert_checks[alert_checks.slow_releases] = schema.RELEASES

@@ -18,9 +18,9 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.job import Job, JobListStub, VersionSubmission
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.network.secret_tags import published_tags
+from nomadpy.models.network.secret_tags import REDACTED, published_tags
 from nomadpy.models.stacks.release import StackRelease
-from nomadpy.models.user_secrets import REDACTED, JobRedactor
+from nomadpy.models.user_secrets import JobRedactor
 from nomadpy.rpc.authorization import Needs, granted
 
 T = TypeVar("T")

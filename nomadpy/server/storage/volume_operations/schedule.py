@@ -99,11 +99,6 @@ def started_with(
     return ready, late
 
 
-def retried_with(state: Snapshot, volume: HostVolume, now_ns: int) -> list[HostVolume]:
-    """Return the volumes that join the policy's retry of a failed backup."""
-    return started_with(state, volume, now_ns)[0] if failure(volume) else []
-
-
 def can_start(state: Reads, volume: HostVolume) -> bool:
     """The policy starts no backup that would only wait, because that would block the volume's other operations."""
     node, policy = state.node(volume.node_id), policy_of(state)

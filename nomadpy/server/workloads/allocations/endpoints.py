@@ -16,7 +16,7 @@ from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.replies import AllocStopResponse
 from nomadpy.models.statuses import CLIENT_ENDED
-from nomadpy.pki.issuing import sign_task_certificate, spiffe_id
+from nomadpy.pki.workload import sign_task_certificate, spiffe_id
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import allocs
 from nomadpy.runtime.errors import (

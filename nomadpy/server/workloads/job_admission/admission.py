@@ -39,7 +39,8 @@ from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
 from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
 from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
-from nomadpy.models.user_secrets import REDACTED, placeholders
+from nomadpy.models.network.secret_tags import REDACTED
+from nomadpy.models.user_secrets import placeholders
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.access.identity.claims import undefined_claims, with_exposed_defaults
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission

@@ -85,10 +85,6 @@ class JobWrites:
         """Create or update a job, and queue an evaluation."""
         snapshot = self._core.snapshot()
         completed = with_kept_extensions(request, snapshot)
-        kept: list[str] = []
-        for rewrite in self._core.extensions.job_rewrites:
-            completed, notes = rewrite(completed)
-            kept += notes
         job, warnings = await self.prepare(context, completed, snapshot)
         if self._changed_since(snapshot, job):
             return await self.register(context, request)
@@ -98,7 +94,7 @@ class JobWrites:
             submission=request.submission,
             enforce_index=request.enforce_index,
             eval_priority=request.eval_priority,
-            warnings=format_warnings([*warnings, *kept]),
+            warnings=format_warnings(warnings),
         )
 
     async def prepare(

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.network.secret_tags import REDACTED
 from nomadpy.models.replies import FuzzyMatch, FuzzySearchResponse
-from nomadpy.models.user_secrets import REDACTED
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import search
 from nomadpy.runtime.errors import ValidationError

@@ -24,7 +24,7 @@ from nomadpy.models.network.certificates import (
 )
 from nomadpy.models.network.ingress import EXCLUDED_ATTRIBUTE, HAPROXY_ATTRIBUTE
 from nomadpy.models.nodes.node import NodePool
-from nomadpy.pki.issuing import create_ca
+from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.roles import Identity
 from nomadpy.pki.web import issue_from_ca, key_pair
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
