@@ -9,7 +9,7 @@ from __future__ import annotations
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.agent.template.rendering import render
 from nomadpy.jobspec.template import limits
-from nomadpy.workers.serving import serve
+from nomadpy.subprocesses.serving import serve
 
 TOO_MUCH_MEMORY = f"rendering exceeded the memory limit of {limits.MAX_MEMORY >> 20} MiB"
 

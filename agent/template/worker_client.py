@@ -7,7 +7,7 @@ from typing import Protocol
 from nomadpy.agent.hooks.base import SetupError
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.jobspec.template import limits
-from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
+from nomadpy.subprocesses.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 MAX_PROCESSES = 4
 IDLE_S = 60.0

@@ -25,8 +25,8 @@ from nomadpy.api.rpc_handlers import read
 from nomadpy.api.ui import SWITCHED_OFF
 from nomadpy.rpc.methods import namespaces
 from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NotFoundError, TooLargeError
-from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
-from nomadpy.workers.web_operations import OperationRequest, OperationResult
+from nomadpy.subprocesses.pool import WorkerEndedError, WorkerPool, WorkerStartError
+from nomadpy.subprocesses.web_operations import OperationRequest, OperationResult
 
 MAX_PENDING = 32
 MAX_S = 120

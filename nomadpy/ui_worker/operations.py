@@ -16,8 +16,8 @@ from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
 from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.requests import Row
+from nomadpy.subprocesses.web_operations import OperationRequest
 from nomadpy.ui_worker.variable_users import variable_users
-from nomadpy.workers.web_operations import OperationRequest
 
 
 def _stack(client: Client, request: OperationRequest) -> Row:

@@ -15,9 +15,9 @@ from nomadpy.api_client.client import Client, Response, Settings
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.runtime.printable import printable
+from nomadpy.subprocesses.serving import serve
+from nomadpy.subprocesses.web_operations import OperationRequest, OperationResult
 from nomadpy.ui_worker.operations import OPERATIONS
-from nomadpy.workers.serving import serve
-from nomadpy.workers.web_operations import OperationRequest, OperationResult
 
 
 class _BrowserClient(Client):

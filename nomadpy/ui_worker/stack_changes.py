@@ -21,7 +21,7 @@ from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.reporting.plan_summary import describe_services
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.stored_inputs import change_variables, variable_states
-from nomadpy.workers.web_operations import OperationRequest
+from nomadpy.subprocesses.web_operations import OperationRequest
 
 
 class _Form(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):

@@ -16,7 +16,7 @@ from nomadpy.models.network.overlay import gateway_of
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.network.http_proxy import ProxyRule
-from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
+from nomadpy.subprocesses.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
@@ -172,7 +172,7 @@ class WorkerSender:
     def __init__(self) -> None:
         self._trusted, self._restricted = (
             WorkerPool(
-                "nomadpy.workers.notifications",
+                "nomadpy.subprocesses.notifications",
                 str,
                 processes=3,
                 max_s=DELIVERY_TIMEOUT_S,

@@ -25,7 +25,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.alerts.channel_rules import TYPES, classify
 from nomadpy.server.alerts.messages import delivery_for
 from nomadpy.server.kernel.problems import Condition
-from nomadpy.workers.notifications import BLOCKED, inert, is_reachable
+from nomadpy.subprocesses.notifications import BLOCKED, inert, is_reachable
 from tests.support.agent_process import free_port
 from tests.support.partners import debian_program
 

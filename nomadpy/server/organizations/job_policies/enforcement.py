@@ -25,7 +25,7 @@ from nomadpy.server.organizations.job_policies.messages import (
     Verdict,
 )
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.workers.pool import WorkerEndedError, WorkerPool, WorkerStartError
+from nomadpy.subprocesses.pool import WorkerEndedError, WorkerPool, WorkerStartError
 
 log = logs.get(__name__)
 

@@ -16,7 +16,7 @@ from cel.stdlib import STDLIB_FUNCTIONS
 
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.organizations.job_policies.messages import Question, Variables, Verdict
-from nomadpy.workers.serving import serve
+from nomadpy.subprocesses.serving import serve
 
 MAX_MEMORY = 512 << 20
 MAX_REASON = 1000

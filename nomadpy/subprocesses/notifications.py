@@ -20,7 +20,7 @@ from nomadpy.models.cluster.alerts import Delivery, Reach
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.runtime.network.http_proxy import proxy_for, through
 from nomadpy.runtime.network.requests_proxy import ProxyAdapter
-from nomadpy.workers.serving import serve
+from nomadpy.subprocesses.serving import serve
 
 TIMEOUT_S = 10
 BLOCKED = "this channel can reach only public addresses outside the cluster that the namespace's tasks can reach; ask an operator to add it with a management token"
