@@ -223,6 +223,22 @@ spec:
     - {name: keys, secret: {secretName: keys}}
     - {name: settings, configMap: {name: settings}}
 """
+_OTHER_FORMATS = {
+    "ecs": """{"family": "ecs", "containerDefinitions": [{"name": "app", "image": "REGISTRY/app:1", "memory": 32,
+        "command": ["<job: an ECS command>"], "dockerLabels": {"a": "<job: an ECS label>"},
+        "environment": [{"name": "A", "value": "<job: an ECS environment>"}]}]}""",
+    "marathon": """{"id": "/marathon", "cmd": "run <job: a Marathon command>", "mem": 32,
+        "env": {"A": "<job: a Marathon env>"}, "labels": {"a": "<job: a Marathon label>"},
+        "container": {"type": "DOCKER", "docker": {"image": "REGISTRY/app:1"}}}""",
+    "chronos": """{"name": "chronos", "command": "run <job: a Chronos command>", "schedule": "R/2099-01-01T00:00:00Z/P1D",
+        "environmentVariables": [{"name": "A", "value": "<job: a Chronos variable>"}],
+        "container": {"type": "DOCKER", "image": "REGISTRY/app:1"}}""",
+    "aurora": """jobs = [Service(cluster = 'dc1', role = 'www', environment = 'prod', name = 'aurora',
+        task = Task(processes = [Process(name = 'app', cmdline = 'run <job: an Aurora command>')],
+            resources = Resources(cpu = 0.05, ram = 32*MB, disk = 1*GB)),
+        container = Docker(image = 'REGISTRY/app:1',
+            parameters = [Parameter(name = 'env', value = 'A=<job: an Aurora parameter>')]))]""",
+}
 _SWARM = """
 services:
   db:
@@ -390,6 +406,8 @@ async def _plant_in_stacks(site: Site) -> None:
     await site.cli(
         "import", "-apply", "-detach", "kubernetes", "pod.yaml", files={"pod.yaml": _KUBERNETES}
     )
+    for name, text in _OTHER_FORMATS.items():
+        await site.cli("import", "-apply", "-detach", name, name, files={name: text})
 
     async def is_submitted() -> bool:
         return bool(await site.json("admin", "GET", "/v1/jobs", prefix="shop-db/run-"))
