@@ -41,7 +41,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
-from nomadpy.runtime.errors import NomadError, NotFoundError, UnsupportedError
+from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.runtime.units import SECOND
 
 log = logs.get(__name__)
@@ -149,7 +149,6 @@ class AllocSync:
         context: RunnerContext,
         caller: Caller,
         proof: Callable[[], NodeProof],
-        silence_s: Callable[[], float],
         registered: asyncio.Event,
         reregister: Callable[[], None],
         heartbeat: Callable[[], None] = lambda: None,
@@ -157,8 +156,8 @@ class AllocSync:
     ) -> None:
         """registered: set once the node is registered; nothing is fetched before then.
 
-        silence_s: how long the servers have been unresponsive, or 0. reregister: re-registers the node when the
-        servers may have lost its latest state. heartbeat: sends the next heartbeat now. on_orphan: see stop_orphan.
+        reregister: re-registers the node when the servers may have lost its latest state.
+        heartbeat: sends the next heartbeat now. on_orphan: see stop_orphan.
         """
         self.runners: dict[str, AllocRunner] = {}
         self.outbox = Outbox(caller, proof, Backoff(context.entropy, first_s=1.0))
@@ -168,7 +167,6 @@ class AllocSync:
         self._context = context
         self._caller = caller
         self._proof = proof
-        self._silence_s = silence_s
         self._registered = registered
         self._reregister = reregister
         self._heartbeat = heartbeat
@@ -443,13 +441,7 @@ class AllocSync:
             stops_within_s=stops_within_s,
             enforced=enforced,
         )
-        try:
-            return await self._caller.call(allocs.RENEW_LEASE, request, timeout_s=_LEASE_TIMEOUT_S)
-        except UnsupportedError:
-            # Older servers record no leases and rely on none, so a timely heartbeat is enough.
-            if self._silence_s() or not self._registered.is_set():
-                raise
-            return LeaseReply(granted=True)
+        return await self._caller.call(allocs.RENEW_LEASE, request, timeout_s=_LEASE_TIMEOUT_S)
 
     def _report(self, update: Allocation) -> None:
         self.outbox.put(update)

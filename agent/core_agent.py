@@ -363,7 +363,6 @@ class CoreAgent:
             context,
             self._caller,
             self._proof,
-            self.registration.silence_s,
             self.registration.registered,
             self.registration.request_reregistration,
             self.registration.request_heartbeat,

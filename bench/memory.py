@@ -26,7 +26,7 @@ from nomadpy.state.engine.store import StateStore
 
 
 def _encoded(command: commands.Command) -> bytes:
-    return EntryCodec().encode(commands.Entry(command=command, now_ns=START_NS), packed=True)
+    return EntryCodec().encode(commands.Entry(command=command, now_ns=START_NS))
 
 
 def _report(allocs: list[Allocation]) -> bytes:

@@ -14,6 +14,7 @@ import re
 from pathlib import Path
 
 RELEASE = "0.6.0"
+PREVIOUS_RELEASE = "0.5.0"
 ROOT = Path(__file__).resolve().parents[1]
 
 _ARCHIVED_COMMIT = "$Format:%H$"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import posixpath
 import weakref
 from collections.abc import Callable
@@ -17,7 +16,6 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import csi
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import UnsupportedError
 
 SERVER_TIMEOUT_S = 15.0
 CHECK_TIMEOUT_S = 5.0
@@ -77,9 +75,7 @@ class NodeCSI:
         """Raise ConflictError if the allocation must not act as a plugin, or another NomadError if that is unknown."""
         node_id, secret_id = self._credentials()
         request = calls.CSIPluginCheck(node_id=node_id, secret_id=secret_id, alloc_id=alloc_id)
-        # Older servers activate every plugin.
-        with contextlib.suppress(UnsupportedError):
-            await self._caller.call(csi.CHECK_PLUGIN, request, timeout_s=SERVER_TIMEOUT_S)
+        await self._caller.call(csi.CHECK_PLUGIN, request, timeout_s=SERVER_TIMEOUT_S)
 
     async def _claim(
         self, alloc_id: str, name: str, mounted_by: list[str], known_reason: str

@@ -37,7 +37,7 @@ class ConsulFeed:
         async for table in tables(
             proxies.CONSUL_NAMES, self._caller, self._proof, self._entropy, wait_s=NAMES_WAIT_S
         ):
-            if table is not None and table.packed:
+            if table.packed:
                 names = await asyncio.to_thread(unpack_consul, table.packed)
             hosts = await resolver.resolved(_outside_hosts(names))
             addresses = {host.name: host.instances[0].address for host in hosts if host.instances}

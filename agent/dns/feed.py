@@ -51,14 +51,13 @@ class NameFeed:
         self._add_gateways = places
         self._known: list[ProxiedService] | None = None
         self._problems: list[ListenerError] = []
-        self._old_servers = False
         self.changes = ChangeNotifier() if consul is None else consul.changes
 
     @property
     def is_ready(self) -> bool:
         """Whether the names have been fetched, or are not needed."""
         has_consul = self._consul is None or self._consul.known is not None
-        return (self._known is not None and has_consul) or self._old_servers or not self._is_wanted
+        return (self._known is not None and has_consul) or not self._is_wanted
 
     @property
     def _is_wanted(self) -> bool:
@@ -88,10 +87,6 @@ class NameFeed:
         async for table in tables(
             proxies.NAMES, self._caller, self._proof, self._entropy, wait_s=NAMES_WAIT_S
         ):
-            if table is None:
-                self._old_servers = True
-                self.changes.beat()
-                continue
             if table.packed:
                 services = await asyncio.to_thread(unpack, table.packed)
             resolved = await resolver.resolved(services)

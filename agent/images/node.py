@@ -39,7 +39,6 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NomadError,
     NotFoundError,
-    UnsupportedError,
 )
 
 if TYPE_CHECKING:
@@ -194,21 +193,13 @@ class NodeImages:
 
     async def login(self, alloc_id: str, image: str) -> RegistryLogin:
         """Return the login that an allocation's namespace has for an image's registry. Raises NomadError."""
-        try:
-            return await self._caller.call(
-                images.LOGIN, self._request(alloc_id, image), timeout_s=LOGIN_TIMEOUT_S
-            )
-        except UnsupportedError:
-            return RegistryLogin()
+        return await self._caller.call(
+            images.LOGIN, self._request(alloc_id, image), timeout_s=LOGIN_TIMEOUT_S
+        )
 
     async def needed(self) -> list[tuple[str, str]]:
         """See NeededImagesQuery."""
-        try:
-            reply = await self._caller.call(
-                images.NEEDED, self._request(), timeout_s=CALL_TIMEOUT_S
-            )
-        except UnsupportedError:
-            return []
+        reply = await self._caller.call(images.NEEDED, self._request(), timeout_s=CALL_TIMEOUT_S)
         return reply.images
 
     async def archive(

@@ -22,7 +22,7 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.cluster_settings import NODE_GRANTS
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
@@ -104,8 +104,7 @@ class GrantsHook(TaskHook):
         reply = NodeGrants(index=0, grants=[])
         if (self._node().attributes or {}).get(GRANTS_ATTRIBUTE) != "false":
             timeout_s = _TIMEOUT_S + (_WAIT_S if index else 0)
-            with contextlib.suppress(UnsupportedError):  # Older servers have no grants.
-                reply = await self._caller.call(NODE_GRANTS, request, timeout_s=timeout_s)
+            reply = await self._caller.call(NODE_GRANTS, request, timeout_s=timeout_s)
         self._known[subject] = granted_to(_stack(subject), reply.grants)
         return reply.index
 

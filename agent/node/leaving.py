@@ -16,7 +16,6 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
     PermissionDeniedError,
-    UnsupportedError,
 )
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 
@@ -56,9 +55,6 @@ async def drain_before_exit(agent: Client, spec: DrainSpec, *, stops_host: bool)
                 log.info("not draining, because a restart of this host was announced")
                 return False
             await asyncio.sleep(POLL_S)
-    except UnsupportedError:
-        log.warning("cannot drain before exiting, because the servers run an older version")
-        return False
     except NomadError as error:
         log.warning("cannot drain before exiting", error=error.message)
         return False
@@ -72,7 +68,7 @@ async def _progress(agent: Client, request: NodeLeave) -> LeaveReply:
     while True:
         try:
             return await agent.caller.call(nodes.LEAVE, request, timeout_s=_CALL_TIMEOUT_S)
-        except (NotFoundError, PermissionDeniedError, UnsupportedError):
+        except (NotFoundError, PermissionDeniedError):
             raise
         except NomadError:
             if agent.clock.monotonic() >= deadline_s:

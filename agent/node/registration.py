@@ -39,7 +39,6 @@ DOWN = "down"
 _CALL_TIMEOUT_S = 10.0
 _DEFAULT_TTL_S = 10.0
 _PROBE_RETRY_S = 2.0
-_RESPONSE_WAIT_S = 1.0
 _REJECTIONS = (ConflictError, InvalidRequestError, PermissionDeniedError)
 
 Fingerprint = Callable[[], Awaitable[Node]]
@@ -108,7 +107,6 @@ class Registration:
         self._has_left = asyncio.Event()
         self._fingerprint_due = asyncio.Event()
         self._contact_s = clock.monotonic()
-        self._next_within_s = 0.0
         self._ttl_s = 0.0
         self.registered = asyncio.Event()
         self.problem = "not registered yet"
@@ -132,11 +130,6 @@ class Registration:
     def contact_age_s(self) -> float:
         """Seconds since the last server response, or since the agent started."""
         return self._clock.monotonic() - self._contact_s
-
-    def silence_s(self) -> float:
-        """Like `contact_age_s`, but 0 unless a response is overdue."""
-        silence_s = self.contact_age_s()
-        return silence_s if silence_s > self._next_within_s else 0.0
 
     def identify(self, identity: NodeIdentity) -> None:
         """Set the node's identity. Must be called first."""
@@ -265,7 +258,6 @@ class Registration:
 
     async def _on_server_reply(self, reply: NodeReply) -> None:
         self._contact_s = self._clock.monotonic()
-        self._next_within_s = 0.0
         if self._servers is not None:
             self._servers.update(reply.servers)
         if self._on_reply_callback is not None:
@@ -275,10 +267,7 @@ class Registration:
         # Early enough to retry within the TTL, with jitter so that nodes do not heartbeat in lockstep.
         ttl_s = reply.ttl_ns / SECOND if reply.ttl_ns > 0 else _DEFAULT_TTL_S
         self._ttl_s = ttl_s
-        pause_s = ttl_s * self._entropy.uniform(0.5, 0.75)
-        # Silence between heartbeats is normal; only an unanswered heartbeat counts.
-        self._next_within_s = pause_s + _RESPONSE_WAIT_S
-        return pause_s
+        return ttl_s * self._entropy.uniform(0.5, 0.75)
 
 
 def same(a: Node, b: Node) -> bool:

@@ -20,7 +20,7 @@ from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.variables import SYNC_FILE
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import InvalidRequestError, NomadError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.runtime.printable import one_line
 
 log = logs.get(__name__)
@@ -122,10 +122,7 @@ class SavedFilesHook(TaskHook):
             known = WrittenFile(
                 task=copy.task, path=copy.target, version=record.version if record else 0
             )
-            try:
-                stored = await self._call(subject, known)
-            except UnsupportedError:
-                return  # Older servers have saved nothing.
+            stored = await self._call(subject, known)
             if stored.version > known.version:
                 await asyncio.to_thread(copy.receive, stored)
             elif stored.version < known.version:
@@ -146,8 +143,6 @@ class SavedFilesHook(TaskHook):
                 reply = await self._call(subject, file)
                 await asyncio.to_thread(copy.mark_saved, file.content, reply.version)
                 problem = reply.problem
-        except UnsupportedError:
-            problem = "the servers are too old to save it"
         except InvalidRequestError as error:
             problem = error.message
         if not problem:

@@ -19,7 +19,7 @@ from nomadpy.models.network.addresses import is_within
 from nomadpy.models.network.perimeter import ClosedPort
 from nomadpy.models.network.policy import EVERYONE, Profile
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY, PUBLIC_PORTS_KEY
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 
 _CONTAINERS = ("docker", "podman")
 _DEFAULT_SUBNET = NetworkSettings().subnet
@@ -118,10 +118,6 @@ class PerimeterHook(AllocHook):
                 has_dynamic=bool(perimeter.dynamic_labels(group)),
                 resumed=subject.resumed,
             )
-        except UnsupportedError:
-            if may_be_private:
-                subject.say("Other hosts can reach its ports until the servers are upgraded")
-            return ()
         except NomadError as error:
             raise SetupError(
                 f"cannot tell which ports must be private: {error.message}", recoverable=True

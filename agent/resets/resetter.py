@@ -12,7 +12,6 @@ from typing import NoReturn
 
 from msgspec.structs import replace
 
-from nomadpy.agent.proxy.controller.table_watcher import OLD_SERVERS_S
 from nomadpy.agent.proxy.table import Resident
 from nomadpy.agent.resets.connections import Connection, ConnectionFinder
 from nomadpy.agent.resets.decide import ConnectionIndex
@@ -25,7 +24,7 @@ from nomadpy.rpc.methods import proxies
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 
 log = logs.get(__name__)
@@ -138,9 +137,6 @@ class ConnectionResetter:
                 reply = await self._caller.call(
                     proxies.DEPARTURES, request, timeout_s=_WAIT_S + _CALL_TIMEOUT_S
                 )
-            except UnsupportedError:
-                await asyncio.sleep(OLD_SERVERS_S)
-                continue
             except NomadError as error:
                 log.warning("failed to fetch departed instances", error=error.message)
                 await asyncio.sleep(backoff.next_s())

@@ -9,7 +9,7 @@ from nomadpy.models.network.requests import InProgress, InProgressRequest
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import requests as methods
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
@@ -68,8 +68,6 @@ class RequestDrain:
         )
         try:
             return await self._caller.call(methods.IN_PROGRESS, request, timeout_s=_CALL_TIMEOUT_S)
-        except UnsupportedError:
-            log.info("the servers are too old to report requests in progress", alloc_id=alloc_id)
         except NomadError as error:
             log.warning(
                 "failed to query requests in progress", alloc_id=alloc_id, error=error.message

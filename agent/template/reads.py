@@ -75,7 +75,7 @@ class TaskReads:
             return key, self._cluster
         if self._consul is not None:
             return self._consul(self._subject)
-        return key, BuiltinConsulReads(self._subject, self._settings.query_s, self._cluster).read
+        return key, BuiltinConsulReads(self._subject, self._settings.query_s).read
 
     def vault(self) -> Read:
         """Return the reader of Vault secrets. Raises SetupError if the task cannot use Vault."""

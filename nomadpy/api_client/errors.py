@@ -14,7 +14,6 @@ _FORMER_TEXT = {
     "acl-bootstrapped": "^ACL bootstrap already done",
     "acl-disabled": "^ACL support disabled$",
     "claim-conflict": 'of job "',
-    "log-format": "requires log format",
     "no-leader": "^No cluster leader$",
     "no-namespace": "nonexistent namespace",
     "no-node": "no node is available",

@@ -18,7 +18,7 @@ from nomadpy.models.cluster.alerts import RebootReport
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods.alerts import NODE_REBOOT, SERVER_REBOOT
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
@@ -96,8 +96,6 @@ async def report_return(node: Node) -> None:
         await asyncio.sleep(_STEP_S)
         try:
             await _report(node, is_back=True)
-        except UnsupportedError:
-            return  # The servers are older, so they recorded no announcement.
         except NomadError as error:
             log.debug("failed to report the host's return", error=error.message)
         else:

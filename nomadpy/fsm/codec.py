@@ -46,15 +46,12 @@ class EntryCodec:
     def __init__(self) -> None:
         self._cache: dict[bytes, Entry] = {}
 
-    def encode(self, entry: Entry, *, packed: bool = False) -> bytes:
-        """Like `encode_entry`. packed: use the compact plan encoding of log format 3."""
+    def encode(self, entry: Entry) -> bytes:
+        """Like `encode_entry`, with the compact encoding for plans."""
         if not isinstance(entry.command, PlanResults):
             return encode_entry(entry)
-        written = entry
-        if packed:
-            plans = PackedPlans(plans=[pack(plan) for plan in entry.command.plans])
-            written = msgspec.structs.replace(entry, command=plans)
-        data = encode_entry(written)
+        plans = PackedPlans(plans=[pack(plan) for plan in entry.command.plans])
+        data = encode_entry(msgspec.structs.replace(entry, command=plans))
         self._cache[data] = entry
         if len(self._cache) > _REMEMBERED_PLANS:
             del self._cache[next(iter(self._cache))]

@@ -9,6 +9,9 @@ new format: the handler checks `Reads.log_format`. So does a new field of a row,
 when it decodes the command and still lacks it after its upgrade. Code that sets the field checks the format first, and
 rejects the request with `needs_finalization`.
 
+A leader raises an older log to PREVIOUS before it does anything else. So when a format is released, raise PREVIOUS and
+delete the format's checks, except in the state machine, which still replays old logs.
+
 Restoring a snapshot never lowers the format, since the log still holds newer entries.
 """
 
@@ -18,8 +21,11 @@ import functools
 
 from nomadpy.fsm.commands import Command
 from nomadpy.runtime.errors import InvalidRequestError, LogFormatError
+from nomadpy.version import PREVIOUS_RELEASE
 
 LOWEST = 1
+PREVIOUS = 15
+"""The format of the previous release, which is the oldest that a rolling upgrade can start from."""
 HIGHEST = 16
 
 FIRST_TAGS = {
@@ -66,6 +72,14 @@ def needs_finalization(feature: str, needed: int, current: int) -> str:
     return (
         f"{feature} requires log format {needed}, but the cluster uses format {current}: upgrade every server, then run "
         "`nomadpy cluster finalize`"
+    )
+
+
+def too_old_to_upgrade(reason: str) -> str:
+    """Return the error message for a cluster that is behind the previous release."""
+    return (
+        f"{reason}, and a rolling upgrade can start only from {PREVIOUS_RELEASE}. Upgrade every host to {PREVIOUS_RELEASE} "
+        "and run `nomadpy cluster finalize` first, or stop every agent, install this version and start them again"
     )
 
 

@@ -6,10 +6,7 @@ scheduler/availability.py decides which allocations can move.
 from __future__ import annotations
 
 from nomadpy.hcl.durations import go_quote
-from nomadpy.models.jobs.job import Availability, Job, TaskGroup
-
-AVAILABILITY_FORMAT = 7
-"""The first log format that supports the availability block."""
+from nomadpy.models.jobs.job import Availability, TaskGroup
 
 
 def least_up(group: TaskGroup) -> int:
@@ -20,11 +17,6 @@ def least_up(group: TaskGroup) -> int:
     if text.endswith("%"):
         return -(-group.count * int(text[:-1]) // 100)
     return int(text)
-
-
-def uses_availability(job: Job) -> bool:
-    """Whether a group has the block; older servers would drop it."""
-    return any(group.availability is not None for group in job.task_groups or ())
 
 
 def availability_errors(availability: Availability, job_type: str) -> list[str]:

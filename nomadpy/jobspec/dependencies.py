@@ -46,15 +46,6 @@ def targets(job: Job) -> list[JobKey]:
     return list(unique)
 
 
-def uses_queue_or_dependencies(job: Job) -> bool:
-    """Whether older servers would drop a part of the job."""
-    return (
-        (job.periodic is not None and job.periodic.max_running > 0)
-        or (job.parameterized_job is not None and job.parameterized_job.max_running > 0)
-        or next(all_dependencies(job), None) is not None
-    )
-
-
 def dependency_errors(job: Job) -> list[str]:
     """Validate a job's dependencies without looking at other jobs."""
     number = sum(1 for _ in all_dependencies(job))

@@ -15,9 +15,6 @@ if TYPE_CHECKING:
 LONGEST_S = 300.0
 KILL_TASK = "kill-task"
 NODE_FAULTS_SETTING = "chaos.node_faults"
-SERVICE_FAULTS_FORMAT = 13
-EXTENDED_FAULTS_FORMAT = 14
-TARGETED_FAULTS_FORMAT = 15
 POWER_CUT = "power-cut"
 VOLUME_FULL = "volume-full"
 SYNC = "sync"
@@ -249,12 +246,12 @@ class StoredFault(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_extended(self) -> bool:
-        """Whether the fault needs EXTENDED_FAULTS_FORMAT, and nodes with the matching feature."""
+        """Whether the fault needs nodes with the feature EXTENDED_FAULTS."""
         return bool(self.outside or self.groups) or self.status.fault == POWER_CUT
 
     @property
     def is_targeted(self) -> bool:
-        """Whether the fault needs TARGETED_FAULTS_FORMAT, and nodes with the matching feature."""
+        """Whether the fault needs nodes with the feature TARGETED_FAULTS."""
         fault = self.status
         is_new_kind = fault.fault in (CUT_TO, CUT_FROM, VOLUME_FULL, SYNC)
         return is_new_kind or fault.stays_down or bool(fault.port)

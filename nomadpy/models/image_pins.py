@@ -20,7 +20,6 @@ from nomadpy.models.images import DIGEST, PREFIX
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.task import Task
 
-PINS_FORMAT = 13
 PIN_KEY = "nomadpy_image"
 MAX_PIN_LENGTH = 8192
 MAX_LOOKUPS = 16

@@ -16,9 +16,6 @@ from nomadpy.models.base import Wire
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 
-IMAGES_FORMAT = 10
-IMAGE_MOUNTS_FORMAT = 11
-PLATFORM_FORMAT = 12
 ARCHITECTURE_TARGET = "${attr.cpu.arch}"
 PLATFORM_PATTERN = "^(?P<image>"
 """Starts the regular expression of the constraint that servers derive from an image, and tells it apart from a user's."""
@@ -39,7 +36,6 @@ MAX_IMAGES = 500
 """Per namespace."""
 MAX_UPLOADS = 8
 """Unfinished uploads per namespace."""
-IMAGE_BACKUP_FORMAT = 11
 BACKUP_RENEWAL_NS = 7 * 86400 * 10**9
 
 NAME = re.compile(r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*")

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import job_document, job_stubs
 from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
@@ -38,63 +38,36 @@ _DOWN = "Down until the host is back"
 
 def survey(client: Client) -> HostSurvey:
     """Return the leader's report on the hosts. Raises CliError."""
-    try:
-        return view(HostSurvey, client.get("/v1/cluster/hosts", doing="checking the hosts"))
-    except ApiError as error:
-        if error.code not in (404, 501):
-            raise
-        raise CliError(
-            "The servers are too old for this command. Run `nomadpy cluster upgrade` on the running hosts first."
-        ) from error
+    return view(HostSurvey, client.get("/v1/cluster/hosts", doing="checking the hosts"))
 
 
 def announce_restart(
     client: Client, name: str, grace_s: float, *, keeps_tasks: bool = False
-) -> bool:
+) -> None:
     """Hold back the alerts that a host's absence causes, from now on for `grace_s`. Raises CliError.
 
-    keeps_tasks: only the agent restarts, so rescheduling waits too. Returns whether the leader supports announcements.
+    keeps_tasks: only the agent restarts, so rescheduling waits too.
     """
     request = {
         "Subject": f"host/{name}",
         "Duration": int(min(grace_s, MAX_GRACE_S) * SECOND),
-        "Comment": "Planned restart",
+        "Kind": RESTART,
+        "Comment": AGENT_RESTART if keeps_tasks else "Planned restart",
     }
-    path, doing = "/v1/alerts/silences", "announcing the restart"
-    comment = AGENT_RESTART if keeps_tasks else request["Comment"]
-    try:
-        client.put(path, request | {"Kind": RESTART, "Comment": comment}, _EVERYWHERE, doing=doing)
-    except ApiError as error:
-        if error.code in (404, 501) or error.has_code("log-format"):
-            return False  # The cluster is older than alerts.
-        if error.code != 400:
-            raise
-        # An older leader has only ordinary silences, and the operator's own must not be replaced.
-        if not any(
-            (row["Subject"], row["Kind"]) == (request["Subject"], "")
-            and row["Comment"] != request["Comment"]
-            for row in client.get(path, _EVERYWHERE, doing=doing)
-        ):
-            client.put(path, request, _EVERYWHERE, doing=doing)
-        return False
-    return True
+    client.put("/v1/alerts/silences", request, _EVERYWHERE, doing="announcing the restart")
 
 
 @contextlib.contextmanager
 def announced_restart(
     client: Client, name: str, grace_s: float, *, keeps_tasks: bool = False
-) -> Iterator[bool]:
-    """Announce a restart, and end its grace period shortly after the block. Alerting never blocks the restart.
-
-    Yields whether the leader recorded the announcement.
-    """
-    is_recorded = False
+) -> Iterator[None]:
+    """Announce a restart, and end its grace period shortly after the block. Alerting never blocks the restart."""
     try:
-        is_recorded = announce_restart(client, name, grace_s, keeps_tasks=keeps_tasks)
+        announce_restart(client, name, grace_s, keeps_tasks=keeps_tasks)
     except CliError as error:
         client.warn(f"Warning: restarting {name} may raise an alert. {error}")
     try:
-        yield is_recorded
+        yield
     finally:
         with contextlib.suppress(CliError):  # It also expires on its own.
             announce_restart(client, name, SETTLE_S)

@@ -15,12 +15,13 @@ from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.api_client.monitoring import ca_rotation, certificate_renewals
 from nomadpy.api_client.views import view
 from nomadpy.local import backups, snapshot_keys
-from nomadpy.models.cluster.backups import PAUSED_CHANGE_FORMAT, BackupChange, Storage
+from nomadpy.models.cluster.backups import BackupChange, Storage
 from nomadpy.models.cluster.cluster_status import ClusterStatus
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.progress import LOGGED, Progress
 from nomadpy.provisioning.remote.operation import ClusterOperation, HostOptions, lasting_problem
 from nomadpy.provisioning.remote.own_token import token_name
+from nomadpy.provisioning.supported_clusters import require_supported
 from nomadpy.restore import key_rotation
 from nomadpy.restore.credential_plan import (
     STEPS,
@@ -73,7 +74,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
             journal.token_pools = sorted({*journal.token_pools, *pools})
         self._storage = None
         if overview.policy.url:
-            key_rotation.require_finalized(self.client)
+            require_supported(view(ClusterStatus, inventory.cluster_status(self.client)))
             path = self.options.recovery_file or journal.recovery_path
             self._target = backups.RecoveryTarget(
                 overview.cluster_id, path, self.options.keyring_file
@@ -265,10 +266,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
         change = BackupChange(storage=self._storage, force=self.options.force, keeps_paused=True)
         if self._storage:
             # Replacing the keys reads the bucket, and the former access key may have been revoked.
-            # Earlier servers would resume the backups, so they get the new access key afterward.
-            status = view(ClusterStatus, inventory.cluster_status(client))
-            if status.upgrade.log_format >= PAUSED_CHANGE_FORMAT:
-                backups.configure(client, change)
+            backups.configure(client, change)
         key_rotation.start(client, self._target, may_resume=False)
         warnings = [
             "Backups are off. Turn them on with `nomadpy backup enable URL`, and then run "

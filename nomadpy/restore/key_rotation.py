@@ -18,7 +18,6 @@ from nomadpy.backups import recovery_file
 from nomadpy.backups.keys import key_errors, next_keys
 from nomadpy.local import backups
 from nomadpy.models.cluster.backups import (
-    ROTATION_FORMAT,
     BackupItem,
     BackupOverview,
     EncryptionKeys,
@@ -28,6 +27,8 @@ from nomadpy.models.cluster.backups import (
 from nomadpy.models.cluster.cluster_status import ClusterStatus
 from nomadpy.postgres import job, key_rotation, lifecycle, record
 from nomadpy.postgres.sessions import member_runner
+from nomadpy.provisioning.inventory import cluster_status
+from nomadpy.provisioning.supported_clusters import require_supported
 from nomadpy.restore.journal import scoped
 from nomadpy.runtime.entropy import Entropy, SystemEntropy
 from nomadpy.runtime.files.presence import exists
@@ -63,7 +64,7 @@ def rotate(client: Client, target: backups.RecoveryTarget) -> Rotation:
         )
     if not before.policy.enabled:
         raise CliError("Cluster backups are off. Run `nomadpy backup enable` first.")
-    require_finalized(client)
+    require_supported(view(ClusterStatus, cluster_status(client)))
     return prove(client, target, start(client, target))
 
 
@@ -147,15 +148,6 @@ def _uncovered(overview: BackupOverview, stopped: Collection[ItemKey]) -> Iterat
             yield f"The {item.title} is stopped, so it only has backups with earlier keys until it starts."
         elif item.coverage == "own" and not _uses_keys(item):
             yield f"The {item.title} has a backup location and keys of its own, which were not changed."
-
-
-def require_finalized(client: Client) -> None:
-    """Raise CliError unless every server can rotate keys. The servers check this too, but by then the recovery file has been replaced."""
-    status = view(ClusterStatus, client.get("/v1/cluster/status", doing="reading the log format"))
-    if status.upgrade.log_format < ROTATION_FORMAT:
-        raise CliError(
-            "Rotating the keys needs a finalized upgrade. Run `nomadpy cluster upgrade`, and then `nomadpy cluster finalize`."
-        )
 
 
 def _switch_databases(client: Client, overview: BackupOverview) -> tuple[set[ItemKey], list[str]]:

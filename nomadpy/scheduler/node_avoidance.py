@@ -18,7 +18,6 @@ from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.precedence import (
     FAILED_HERE,
     FAILING_NODE,
-    FAIR_QUEUE_FORMAT,
     PATIENCE_S,
 )
 from nomadpy.runtime.entropy import SeededEntropy
@@ -190,7 +189,7 @@ def avoidance_for(
     job: Job, snapshot: Snapshot, table: NodeTable, now_ns: int
 ) -> NodeAvoidance | None:
     """Return None unless it is a batch job. Other jobs only prefer another node after a failure, as in Nomad."""
-    if job.type != "batch" or snapshot.log_format() < FAIR_QUEUE_FORMAT:
+    if job.type != "batch":
         return None
     return NodeAvoidance(job, snapshot, table, now_ns)
 

@@ -11,7 +11,6 @@ import itertools
 from nomadpy.models.allocations.history import Phase, history_key, owner_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import (
-    FAIR_QUEUE_FORMAT,
     awaits_retry,
     queue_name,
     rank_of,
@@ -31,7 +30,7 @@ def turns_ahead(evaluation: Evaluation, snapshot: Snapshot) -> list[list[Evaluat
     """Return the first few waiting evaluations of each job that goes before this evaluation, in order."""
     namespace, rank = evaluation.namespace, rank_of(evaluation)
     names = snapshot.waiting_queues(namespace, rank, queue_name(evaluation), MAX_JOBS + 1)
-    if not names or snapshot.log_format() < FAIR_QUEUE_FORMAT:
+    if not names:
         return []
     own_name = queue_name(evaluation)
     allocs = list(snapshot.allocs_by_job(namespace, evaluation.job_id))

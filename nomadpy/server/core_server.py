@@ -351,10 +351,14 @@ class CoreServer:
         while True:
             await self._leading.wait()
             async with asyncio.TaskGroup() as leadership:
-                duties = leadership.create_task(self.duties.run(), name="leader-duties")
+                duties = leadership.create_task(self._lead(), name="leader-duties")
                 await self._wait_for_term_end()
                 duties.cancel()
             await self._apply_pending_entries()
+
+    async def _lead(self) -> None:
+        await self.formats.migrate()
+        await self.duties.run()
 
     async def _apply_pending_entries(self) -> None:
         """Duties that restart within a term must see what they proposed before, or a plan could exceed a node's capacity."""

@@ -188,9 +188,6 @@ class Faults:
         server, leader = self._any_live(), self._cluster.leader()
         if server is None or leader is None or leader.process is None or not self._saved:
             return
-        if leader.process.store.snapshot().log_format() < 2:
-            # Servers on the first log format do not notify clients of a restore.
-            return
         try:
             async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
                 async with server.open(operator.SNAPSHOT_RESTORE, Write()) as stream:

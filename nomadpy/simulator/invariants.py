@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Container
 from itertools import combinations
 
+from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import clash, followed
 from nomadpy.models.jobs.job import Job, find_group
@@ -311,7 +312,9 @@ def check_final(cluster: SimCluster, promises: list[Promise], restores: Restores
         if snapshot.job(promise.namespace, promise.job_id) is None:
             raise ViolationError(f"{promise.job_id} was acknowledged and is gone")
     check_promises(snapshot, promises, restores)
-    behind = [s.name for s in servers if s.process and s.process.store.snapshot().log_format() < 2]
+    behind = [
+        s.name for s in servers if s.process and s.process.store.snapshot().log_format() < HIGHEST
+    ]
     if behind:
         raise ViolationError(
             f"all servers are upgraded, but finalization did not complete: {behind}"

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from nomadpy.fsm.formats import OWN
+from nomadpy.fsm.formats import LOWEST, OWN, PREVIOUS
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.simulator import loop as virtual
@@ -51,7 +51,7 @@ FORM_S = 60.0
 SETTLE_S = 240.0
 LATE_S = 15.0
 WOKEN_S = 5.0
-OLD = (1, 1)
+OLD = (LOWEST, PREVIOUS)
 
 
 class Verdict(msgspec.Struct, kw_only=True):

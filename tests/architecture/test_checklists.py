@@ -39,7 +39,7 @@ def test_every_job_field_is_in_the_hcl_schema():
 def test_no_job_field_is_added_without_a_decision_on_its_log_format():
     structs = {struct for _, struct in job_blocks("Job", Job)}
     assert sum(len(struct.__struct_fields__) for struct in structs) == JOB_FIELD_COUNT, (
-        "Older servers drop a new field. Gate it in nomadpy/server/workloads/job_admission/newer_settings.py, then update JOB_FIELD_COUNT."
+        "Older servers drop a new field. Reject it in job admission until the log format has it (nomadpy/fsm/formats.py), then update JOB_FIELD_COUNT."
     )
 
 

@@ -11,6 +11,7 @@ from jepsen_style.lab.lab import on_each
 from tests.drill.test_default_upgrade import previous_cli
 from tests.drill.test_random_power_cuts import Cutter, identity
 from tests.support.drill.default_site import default_site
+from tests.support.drill.drill_releases import PREVIOUS
 from tests.support.drill.laptop import package_index
 from tests.support.upgrade.joined_cluster import release
 from tests.support.waiting import wait
@@ -132,6 +133,12 @@ def test_hosts_of_a_release_that_cannot_rebuild_itself_are_repaired(site):
     assert second.main_pid("nomadpy") == pid
     assert FRAGILE_VERSION in second.run("nomadpy version")
     wait(lambda: {node["Status"] for node in site.get("/v1/nodes")} == {"ready"}, "both nodes")
+    assert "can start only from" in site.nomadpy("cluster upgrade", fails=True)
+    shutil.rmtree(site.laptop.host.home / "previous")
+    release(PREVIOUS, site.laptop.host.home / "previous")
+    with previous_cli(site):
+        site.nomadpy("cluster upgrade")
+        site.nomadpy("cluster finalize")
     site.nomadpy("cluster upgrade")
     assert identity(site) == before
 

@@ -43,14 +43,13 @@ def test_services_return_unless_they_finished_or_forbid_it(tmp_path, monkeypatch
         before = containers()
         assert before.keys() == {"web", "worker", "never"}
         monkeypatch.undo()
-        app.cli("up")
         site.host.stop()
         site.host.start()
         wait(
             lambda: site.api.get("/v1/cluster/status")["Upgrade"]["State"] == "pending",
             "a leader",
         )
-        assert "cluster finalize" in app.cli("up")
+        app.cli("up")
         app.cli("cluster", "finalize")
         app.cli("up")
         assert containers() == before

@@ -41,15 +41,13 @@ def test_deployed_stacks_keep_their_mounts_and_data(tmp_path, monkeypatch):
         allocations = exposed.allocations("a")
 
         monkeypatch.undo()
-        for app in (running, stopped):
-            assert "-keep-volume ./empty" in app.cli("up", status=1)
-        assert "cluster finalize" in running.cli("up", "-keep-volume", "./empty")
         site.host.stop()
         site.host.start()
         wait(
             lambda: site.api.get("/v1/cluster/status")["Upgrade"]["State"] == "pending", "a leader"
         )
-        assert "cluster finalize" in running.cli("up")
+        for app in (running, stopped):
+            assert "-keep-volume ./empty" in app.cli("up", status=1)
         running.cli("cluster", "finalize")
 
         for app in (running, stopped):

@@ -1,4 +1,4 @@
-"""A cluster created by an earlier release's `cluster init` is upgraded, downgraded, upgraded again, and finalized."""
+"""A cluster created by the previous release's `cluster init` is upgraded, downgraded, upgraded again, and finalized."""
 
 import json
 from pathlib import Path
@@ -7,21 +7,14 @@ import pytest
 
 from nomadpy import __version__
 from nomadpy.api_client.config_directory import config_directory
-from nomadpy.demo.client import ApiError
 from nomadpy.fsm.formats import HIGHEST
+from nomadpy.fsm.formats import PREVIOUS as PREVIOUS_FORMAT
 from nomadpy.local.snapshots import SnapshotSource
+from tests.support.drill.drill_releases import PREVIOUS, PREVIOUS_VERSION
 from tests.support.real_cluster import contained, group, job, shell
 from tests.support.upgrade.joined_cluster import CHECKOUT, hosts, release
 from tests.support.waiting import wait
 
-RELEASES = [
-    ("0b19932c", 9, "0.1.0"),
-    ("2b104404", 11, "0.1.0+g2b104404"),
-    ("f042360d", 12, "0.2.0+gf042360d"),
-    ("8c33f22e", 13, "0.3.0+g8c33f22e"),
-    ("e29ff513", 14, "0.4.0+ge29ff513"),
-    ("8cf0ff64", 15, "0.5.0+g8cf0ff64"),
-]
 SERVER = """
 server {
   raft_snapshot_threshold = 10
@@ -36,7 +29,6 @@ plugin "docker" {{
   }}
 }}
 """
-NEEDS_FORMAT_10 = {"Name": "team", "PortConfiguration": {"Allowed": ["8080"]}}
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
@@ -145,11 +137,8 @@ class Cluster:
         assert self.api.get("/v1/var/write/1")["Items"] == {"number": "1"}
 
 
-@pytest.mark.parametrize(("commit", "held_format", "version"), RELEASES)
-def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(
-    docker, image, tmp_path, commit, held_format, version
-):
-    old = release(commit, tmp_path / "release")
+def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(docker, image, tmp_path):
+    old = release(PREVIOUS, tmp_path / "release")
     with hosts("127.0.36") as add:
         cluster = Cluster(add, old, docker, image)
         first, *others = cluster.servers
@@ -166,7 +155,7 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(
         status = json.loads(cluster.client.cli("cluster", "status", "-json"))
         assert status["Upgrade"]["State"] == "pending"
         for agent in (*status["Servers"], *status["Clients"]):
-            assert agent["Version"] == __version__ != version
+            assert agent["Version"] == __version__ != PREVIOUS_VERSION
             assert (
                 status["Upgrade"]["AutoFinalizeAt"]
                 < agent["Expiry"]["Certificate"]
@@ -179,20 +168,17 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(
             "SecretID"
         ]
         assert "requires a token with node:read" in first.cli("cluster", "status", "-token", token)
-        if held_format < 10:
-            with pytest.raises(ApiError, match="nomadpy cluster finalize"):
-                cluster.api.put("/v1/namespace/team", NEEDS_FORMAT_10)
         snapshot = tmp_path / "held.snap"
         first.cli("operator", "snapshot", "save", snapshot, NOMADPY_CONFIG_DIR=config_directory())
-        # The oldest releases cannot decrypt a snapshot.
+        # The previous release cannot decrypt a snapshot.
         with SnapshotSource(str(snapshot)).open() as decrypted:
             snapshot.write_bytes(decrypted.read())
-        cluster.check_servers(held_format)
+        cluster.check_servers(PREVIOUS_FORMAT)
 
-        cluster.restart_client(old, version)
+        cluster.restart_client(old, PREVIOUS_VERSION)
         for server in cluster.servers:
             cluster.restart_server(server, old)
-        cluster.check_servers(held_format)
+        cluster.check_servers(PREVIOUS_FORMAT)
         cluster.check_tasks()
         cluster.stop_jobs("short-lived")
         first.run("operator", "snapshot", "inspect", snapshot)
@@ -200,8 +186,7 @@ def test_tasks_keep_their_pids_through_upgrade_downgrade_and_finalization(
         for server in cluster.servers:
             cluster.restart_server(server, CHECKOUT)
         cluster.restart_client(CHECKOUT, __version__)
-        assert f"from {held_format} to {HIGHEST}" in cluster.client.cli("cluster", "finalize")
-        cluster.api.put("/v1/namespace/team", NEEDS_FORMAT_10)
+        assert f"from {PREVIOUS_FORMAT} to {HIGHEST}" in cluster.client.cli("cluster", "finalize")
         cluster.check_servers(HIGHEST)
         cluster.check_tasks()
         for alloc in cluster.api.get("/v1/allocations"):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import msgspec
-import pytest
 
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
@@ -34,13 +33,10 @@ def prepared(codec: EntryCodec | None) -> StateMachine:
     return machine
 
 
-@pytest.mark.parametrize("packed", [False, True])
-def test_locally_encoded_plan_produces_the_same_state_as_on_other_servers(
-    packed: bool,
-) -> None:
+def test_locally_encoded_plan_produces_the_same_state_as_on_other_servers() -> None:
     codec = EntryCodec()
     own, other = prepared(codec), prepared(None)
-    data = codec.encode(entry(), packed=packed)
+    data = codec.encode(entry())
     # A copy, as in the log: equal bytes, but a different object.
     assert isinstance(own.apply(3, bytes(bytearray(data))), Applied)
     assert isinstance(other.apply(3, data), Applied)
@@ -48,20 +44,10 @@ def test_locally_encoded_plan_produces_the_same_state_as_on_other_servers(
     assert own.store.snapshot().alloc("a1") == other.store.snapshot().alloc("a1")
 
 
-def test_a_plan_is_not_decoded_where_it_was_encoded() -> None:
-    codec = EntryCodec()
-    new_entry = entry()
-    data = codec.encode(new_entry)
-    assert codec.decode(data) is new_entry
-    # The cache is used once. A replay, such as after a Raft restart, is decoded.
-    assert codec.decode(data) is not new_entry
-    assert codec.decode(data) == new_entry
-
-
 def test_a_packed_plan_is_not_unpacked_where_it_was_encoded() -> None:
     codec = EntryCodec()
     new_entry = entry()
-    data = codec.encode(new_entry, packed=True)
+    data = codec.encode(new_entry)
     assert codec.decode(data) is new_entry
     read = codec.decode(data).command
     assert isinstance(read, PackedPlans)

@@ -246,17 +246,11 @@ def test_each_laptop_gets_one_token_of_its_own_from_init(monkeypatch, tmp_path):
     assert second["Global"]
 
 
-@pytest.mark.parametrize(
-    ("log_format", "promise"), [(14, "leave its backups alone"), (13, "write to your backups")]
-)
-def test_a_recovery_marks_the_lost_servers_even_if_one_is_not_revoked(
-    monkeypatch, tmp_path, log_format, promise
-):
+def test_a_recovery_marks_the_lost_servers_even_if_one_is_not_revoked(monkeypatch, tmp_path):
     hosts = hosts_for("recover", monkeypatch, tmp_path)
-    hosts.log_format = log_format
     hosts.responses["/v1/backup"] = {"Policy": {"URL": "s3://b"}}
     hosts.responses["/v1/volume/host/db/recover"] = Response(404, {}, b"it has no backups")
-    with pytest.raises(CliError, match=promise):
+    with pytest.raises(CliError, match="leave its backups alone"):
         run("recover")
     assert hosts.retired_servers == {hosts.hosts[name].server_id for name in ("h3", "h4", "h5")}
 

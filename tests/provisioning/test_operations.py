@@ -115,6 +115,24 @@ def test_no_server_stops_while_another_is_down(hosts, cluster, dead, verb, liste
     assert hosts.summary() == before
 
 
+@pytest.mark.parametrize(
+    ("log_format", "version", "reason"),
+    [(14, "0.5.0", "uses log format 14"), (15, "0.4.0+ge29ff513", "clients are too old: h1")],
+)
+def test_a_cluster_behind_the_previous_release_is_left_alone(
+    hosts, cluster, log_format, version, reason
+):
+    hosts.responses["/v1/cluster/status"] = {
+        "Servers": [],
+        "Clients": [{"ID": "n1", "Name": "h1", "Status": "down", "Version": version}],
+        "Upgrade": {"LogFormat": log_format},
+    }
+    printed = cluster("upgrade", fails=True)
+    assert reason in printed
+    assert "Upgrade every host to 0.5.0" in printed
+    assert not [step for step in hosts.steps if step.startswith(("install", "activate"))]
+
+
 def test_force_upgrades_a_server_while_another_is_down(hosts, cluster, dead, monkeypatch):
     monkeypatch.setattr(hosts, "_stop", lambda _: None)
     assert "although the quorum is at risk without h3" in cluster("upgrade -force -timeout 5s h2")

@@ -48,14 +48,13 @@ def check_is_finished(cluster):
     assert [row["SecretID"] for row in cluster.acl_tokens] == [resolve_settings({}).token]
 
 
-@pytest.mark.parametrize("log_format", [14, 15])
-def test_a_rerun_finishes_a_rotation_that_stopped_after_any_step(log_format, monkeypatch, tmp_path):
-    whole = ScriptedCredentials(monkeypatch, tmp_path / "whole", log_format=log_format)
+def test_a_rerun_finishes_a_rotation_that_stopped_after_any_step(monkeypatch, tmp_path):
+    whole = ScriptedCredentials(monkeypatch, tmp_path / "whole")
     rotate()
     check_is_finished(whole)
     for count in range(1, len(whole.steps) + 1):
-        cluster = ScriptedCredentials(monkeypatch, tmp_path / str(count), log_format=log_format)
-        cluster.is_lost_key_revoked = log_format >= 15
+        cluster = ScriptedCredentials(monkeypatch, tmp_path / str(count))
+        cluster.is_lost_key_revoked = True
         interrupt(cluster, lambda _, cluster=cluster, count=count: len(cluster.steps) == count)
         assert "ci, thief" in rotate()
         check_is_finished(cluster)

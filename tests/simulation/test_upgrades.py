@@ -10,17 +10,18 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from nomadpy.fsm.commands import Checkpoint
-from nomadpy.fsm.formats import HIGHEST, OWN, Formats
+from nomadpy.fsm.formats import HIGHEST, LOWEST, OWN, PREVIOUS, Formats
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.calls import Read, Write
+from nomadpy.models.calls import JobWrite, Read, Write
 from nomadpy.models.gotime import to_ns
-from nomadpy.rpc.methods import operator
+from nomadpy.rpc.methods import jobs, operator
 from nomadpy.runtime.errors import ConflictError, LogFormatError
 from nomadpy.server.cluster.peers.log_format import LogFormats
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.faults import DOWNGRADE
 from nomadpy.simulator.scenario import OLD, run_seed
+from tests.support.server.server_world import job
 from tests.support.simulation.waiting import until
 
 
@@ -33,9 +34,11 @@ def established(cluster: SimCluster) -> bool:
     return len(metadata) == len(cluster.servers) and all(metadata)
 
 
-def run_scenario(scenario: Callable[[SimCluster], Awaitable[None]], *, old: bool = False) -> None:
+def run_scenario(
+    scenario: Callable[[SimCluster], Awaitable[None]], *, formats: Formats = OWN
+) -> None:
     async def main() -> None:
-        cluster = SimCluster(11, servers=3, clients=1, formats=OLD if old else OWN)
+        cluster = SimCluster(11, servers=3, clients=1, formats=formats)
         try:
             await cluster.start()
             await until(lambda: established(cluster))
@@ -84,19 +87,56 @@ def test_the_format_is_held_for_a_downgrade_until_the_operator_finalizes() -> No
         await install(cluster, OWN)
         await asyncio.sleep(20)
         assert (await upgrade_status(cluster))["State"] == "pending"
-        with pytest.raises(LogFormatError, match="nomadpy cluster finalize"):
-            await cluster.leader().process.server.core.propose(Checkpoint())
         await install(cluster, OLD)
-        assert log_formats(cluster) == {1}
+        assert log_formats(cluster) == {PREVIOUS}
         await install(cluster, OWN)
-        assert await finalize(cluster) == {"PreviousLogFormat": 1, "LogFormat": HIGHEST}
+        assert await finalize(cluster) == {"PreviousLogFormat": PREVIOUS, "LogFormat": HIGHEST}
         await until(lambda: log_formats(cluster) == {HIGHEST})
-        await cluster.leader().process.server.core.propose(Checkpoint())
         assert await finalize(cluster) == {"PreviousLogFormat": HIGHEST, "LogFormat": HIGHEST}
         assert (await upgrade_status(cluster))["State"] == "finalized"
         assert not cluster.broken
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
+
+
+@pytest.mark.parametrize("returning", [2, 3])
+def test_older_data_is_migrated_when_a_majority_starts_with_this_version(returning):
+    async def scenario(cluster):
+        for server in cluster.servers:
+            await server.crash(power=False)
+        for server in cluster.servers[:returning]:
+            await server.upgrade()
+        await cluster.request(cluster.entropy, jobs.REGISTER, JobWrite(job=job()), within_s=30)
+        assert log_format(cluster.leader()) == PREVIOUS
+        assert not cluster.broken
+
+    run_scenario(scenario, formats=(LOWEST, 9))
+
+
+def test_a_cluster_behind_the_previous_release_keeps_its_own_leader_and_format(caplog):
+    async def scenario(cluster):
+        upgraded = next(server for server in cluster.servers if server is not cluster.leader())
+        await upgraded.upgrade()
+        await asyncio.sleep(10)
+        await cluster.leader().process.raft.transfer_leadership(upgraded.id)
+        await asyncio.sleep(10)
+        assert cluster.leader() is not upgraded
+        await cluster.request(cluster.entropy, jobs.REGISTER, JobWrite(job=job()), within_s=30)
+        assert log_formats(cluster) == {PREVIOUS - 1}
+        await upgraded.upgrade((LOWEST, PREVIOUS - 1))
+        await asyncio.sleep(10)
+        assert not cluster.broken
+
+    run_scenario(scenario, formats=(LOWEST, PREVIOUS - 1))
+    assert matching_logs(caplog, "a rolling upgrade can start only from")
+
+
+def test_a_command_is_not_written_to_a_log_that_lacks_its_format():
+    async def scenario(cluster):
+        with pytest.raises(LogFormatError, match="nomadpy cluster finalize"):
+            await cluster.leader().process.server.core.propose(Checkpoint())
+
+    run_scenario(scenario, formats=(LOWEST, 1))
 
 
 def test_finalization_names_the_servers_that_are_old_or_down() -> None:
@@ -114,10 +154,10 @@ def test_finalization_names_the_servers_that_are_old_or_down() -> None:
         with pytest.raises(ConflictError, match=f"unreachable: {down.name}"):
             await finalize(cluster)
         await down.upgrade(OLD)
-        await until(lambda: log_formats(cluster) == {1})
+        await until(lambda: log_formats(cluster) == {PREVIOUS})
         assert not cluster.broken
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
 
 
 def test_a_removed_server_does_not_block_finalization() -> None:
@@ -131,7 +171,7 @@ def test_a_removed_server_does_not_block_finalization() -> None:
         await cluster.request(cluster.entropy, operator.REMOVE_PEER, Write(id=old.id), within_s=30)
         assert (await finalize(cluster))["LogFormat"] == HIGHEST
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
 
 
 def test_the_waiting_period_survives_leader_changes_and_restarts_of_all_servers() -> None:
@@ -150,11 +190,11 @@ def test_the_waiting_period_survives_leader_changes_and_restarts_of_all_servers(
         assert (await upgrade_status(cluster))["AutoFinalizeAt"] == deadline
         left_s = (to_ns(deadline) - cluster.leader().process.server.core.clock.now_ns()) / 1e9
         await asyncio.sleep(left_s - 1)
-        assert log_formats(cluster) == {1}
+        assert log_formats(cluster) == {PREVIOUS}
         await asyncio.sleep(4)
         assert log_formats(cluster) == {HIGHEST}
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
 
 
 @pytest.mark.parametrize("downgraded", [1, 3])
@@ -169,10 +209,10 @@ def test_a_downgrade_restarts_the_waiting_period(downgraded: int) -> None:
             for server in servers:
                 await server.upgrade(formats)
             await asyncio.sleep(wait_s)
-            assert log_formats(cluster) == {1}
+            assert log_formats(cluster) == {PREVIOUS}
         await until(lambda: log_formats(cluster) == {HIGHEST})
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
 
 
 @pytest.mark.parametrize("jump_days", [30, -30])
@@ -183,11 +223,11 @@ def test_a_clock_jump_neither_ends_the_waiting_period_nor_prolongs_it_for_days(j
         for server in cluster.servers:
             server.process.server.core.clock.source.skew_ns += jump_days * 86400 * 10**9
         await asyncio.sleep(20)
-        assert log_formats(cluster) == {1}
+        assert log_formats(cluster) == {PREVIOUS}
         await asyncio.sleep(50)
         assert log_formats(cluster) == {HIGHEST}
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
 
 
 def test_a_waiting_period_of_zero_never_finalizes() -> None:
@@ -198,7 +238,7 @@ def test_a_waiting_period_of_zero_never_finalizes() -> None:
         status = await upgrade_status(cluster)
         assert (status["State"], status["AutoFinalizeAt"]) == ("pending", ZERO_TIME)
 
-    run_scenario(scenario, old=True)
+    run_scenario(scenario, formats=OLD)
 
 
 def test_the_upgrade_fault_downgrades_and_finalizes() -> None:
@@ -232,9 +272,10 @@ def test_downgraded_server_does_not_participate_and_logs_why(
     with caplog.at_level(logging.INFO):
         run_scenario(scenario)
     assert matching_logs(
-        caplog, "this server reads 1 to 1; it cannot participate until it runs the same version"
+        caplog,
+        f"this server reads 1 to {PREVIOUS}; it cannot participate until it runs the same version",
     )
-    assert matching_logs(caplog, "reads formats only up to 1")
+    assert matching_logs(caplog, f"reads formats only up to {PREVIOUS}")
 
 
 def test_fully_downgraded_cluster_stops_with_a_clear_error(
@@ -247,7 +288,7 @@ def test_fully_downgraded_cluster_stops_with_a_clear_error(
         for server in cluster.servers:
             await server.start()
         await until(lambda: bool(cluster.broken))
-        assert "supports formats 1 to 1. Install the version" in cluster.broken[0]
+        assert f"supports formats 1 to {PREVIOUS}. Install the version" in cluster.broken[0]
 
     run_scenario(scenario)
 

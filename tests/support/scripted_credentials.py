@@ -17,10 +17,10 @@ LOST_KEYS = first_keys(SystemEntropy())
 class ScriptedCredentials(ScriptedHosts):
     """lost: every secret that the lost laptop has. snapshots: each one's state key, and the secrets in it."""
 
-    def __init__(self, monkeypatch, directory, *, log_format=15):
+    def __init__(self, monkeypatch, directory):
         super().__init__(monkeypatch, directory / "config", "both")
         directory.mkdir(exist_ok=True)
-        self.home, self.log_format = directory, log_format
+        self.home = directory
         monkeypatch.setenv("HOME", str(directory))
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "new")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "new-secret")
@@ -142,8 +142,7 @@ class ScriptedCredentials(ScriptedHosts):
             self.recovery = replace(
                 self.recovery, storage=msgspec.convert(body["Storage"], Storage)
             )
-        # Servers of log format 14 ignore that field.
-        self.is_enabled |= not (body.get("KeepsPaused") and self.log_format >= 15)
+        self.is_enabled |= not body.get("KeepsPaused")
         return {"Hosts": [], "Warnings": []}
 
     def _replace_keys(self, keys):

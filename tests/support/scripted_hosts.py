@@ -21,6 +21,7 @@ from nomadpy.api_client.client import Client, Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.backups import recovery_file
 from nomadpy.backups.s3 import StoredBackup
+from nomadpy.fsm.formats import PREVIOUS
 from nomadpy.models.cluster.backups import EncryptionKeys, RecoveryFile, Storage
 from nomadpy.provisioning.host import restore
 from nomadpy.provisioning.operations import upgrade
@@ -84,7 +85,7 @@ class ScriptedHosts:
         self.leader, self.revocations, self.volumes, self.tokens = None, [], {}, {}
         self.steps, self.silences, self.responses, self.original_servers = [], [], {}, 3
         self.acl_tokens, self.retired_servers = [], set()
-        self.log_format, self.snapshot_keys = 14, []
+        self.log_format, self.snapshot_keys = PREVIOUS, []
         self.after_step = lambda _: None
         self.is_killed = False
         self._numbers, self._lock, self._now_s = itertools.count(1), threading.RLock(), 0.0

@@ -4,7 +4,7 @@ import json
 
 import msgspec
 
-from nomadpy.fsm.formats import HIGHEST
+from nomadpy.fsm.formats import HIGHEST, PREVIOUS
 from nomadpy.models.calls import Read
 from nomadpy.models.cluster.cluster_status import (
     BackupStatus,
@@ -66,7 +66,7 @@ async def test_a_cluster_created_before_every_server_reported_still_gets_the_new
 
     monkeypatch.setattr(Members, "all", partial_members)
     async with running(3) as world:
-        assert world.state.log_format() == 1
+        assert world.state.log_format() == PREVIOUS
         await world.until(lambda: world.state.log_format() == HIGHEST, "the newest format")
 
 

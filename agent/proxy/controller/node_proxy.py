@@ -219,7 +219,7 @@ class NodeProxy:
         async for table in tables(
             proxies.TABLE, self._caller, self._proof, self._entropy, wait_s=WAIT_S
         ):
-            if table is not None and (self._known is None or table.mark != self._known.mark):
+            if self._known is None or table.mark != self._known.mark:
                 self._known = table
                 self._changes.beat()
 

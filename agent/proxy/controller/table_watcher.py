@@ -15,12 +15,10 @@ from nomadpy.rpc.method import Method
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
-OLD_SERVERS_S = 60.0
-"""The retry interval for servers that do not support the table."""
 NAMES_WAIT_S = 60.0
 """The blocking query wait time for DNS names. Load balancer hostnames are resolved again after each query."""
 INSTANCES_PER_S = 2000
@@ -36,8 +34,8 @@ async def tables(
     entropy: Entropy,
     *,
     wait_s: float,
-) -> AsyncIterator[Answer | None]:
-    """Yield every response, forever; None if the servers are too old to support the table.
+) -> AsyncIterator[Answer]:
+    """Yield every response, forever.
 
     wait_s: the blocking query wait time. A query that times out returns the same mark as the previous one.
     """
@@ -59,9 +57,6 @@ async def tables(
             reply = await caller.call(
                 method, request, timeout_s=longest_wait_s(wait_s) + _CALL_TIMEOUT_S
             )
-        except UnsupportedError:
-            yield None
-            await asyncio.sleep(OLD_SERVERS_S)
         except NomadError as error:
             log.warning("failed to fetch services", method=method.name, error=error.message)
             await asyncio.sleep(backoff.next_s())

@@ -16,7 +16,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.host_volumes import LOCK_REPOSITORY
 from nomadpy.runtime import logs
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
@@ -63,8 +63,8 @@ class RepositoryLock:
                 with contextlib.suppress(NomadError):  # The lease also expires automatically.
                     await self._lease(replace(request, action="release"))
 
-    async def _acquire(self, request: RepositoryLockRequest) -> float | None:
-        """Return when the work must stop, or None if the servers are too old to have locks."""
+    async def _acquire(self, request: RepositoryLockRequest) -> float:
+        """Return when the work must stop."""
         loop = asyncio.get_running_loop()
         give_up_s = loop.time() + LOCK_WAIT_S
         while True:
@@ -72,12 +72,6 @@ class RepositoryLock:
                 if until_s := await self._lease(request):
                     return until_s
                 reason = "another client is creating or repairing it"
-            except UnsupportedError:
-                log.warning(
-                    "the backup repository is locked only on this client; upgrade the servers",
-                    repository=request.repository,
-                )
-                return None
             except NomadError as error:
                 reason = error.message
             if loop.time() >= give_up_s:
@@ -85,7 +79,7 @@ class RepositoryLock:
             await asyncio.sleep(_INTERVAL_S)
 
     async def _renew(self, request: RepositoryLockRequest, deadline: asyncio.Timeout) -> None:
-        while deadline.when() is not None:
+        while True:
             await asyncio.sleep(_INTERVAL_S)
             with contextlib.suppress(NomadError):
                 until_s = await self._lease(replace(request, action="renew"))

@@ -36,7 +36,7 @@ from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.errors import DefiniteError, NomadError, UnsupportedError
+from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
 
@@ -265,12 +265,9 @@ class VolumeGuard:
             volume_id=volume.id,
             target_node_id=target_node_id,
         )
-        try:
-            return await self._caller.call(
-                host_volumes.NEWEST_COPIES, request, timeout_s=_CALL_TIMEOUT_S
-            )
-        except UnsupportedError:
-            return CopiesReply()
+        return await self._caller.call(
+            host_volumes.NEWEST_COPIES, request, timeout_s=_CALL_TIMEOUT_S
+        )
 
     def _find_conflict(
         self, volume: VolumeRecord, now_ns: int, *, has_writers: bool

@@ -9,7 +9,6 @@ from nomadpy.api.request import target_of, token_of
 from nomadpy.api.response import body_response
 from nomadpy.models.calls import Inspect
 from nomadpy.rpc.methods import inspection
-from nomadpy.runtime.errors import UnsupportedError
 
 _PROFILES = ("cmdline", "goroutine")
 
@@ -29,13 +28,7 @@ async def doctor(api: Api, request: Request) -> Reply:
     node_id, server_id = target_of(api, request)
     call = Inspect(node_id=node_id, server_id=server_id, token=token_of(request))
     method = inspection.NODE_DOCTOR if node_id else inspection.DOCTOR
-    try:
-        response = await api.caller.call(method, call)
-    except UnsupportedError as cause:
-        raise UnsupportedError(
-            "cannot run the checks remotely: the agent, or a server that forwards to it, runs an "
-            "older version; upgrade it, or run `nomadpy doctor` on the agent's host"
-        ) from cause
+    response = await api.caller.call(method, call)
     return await body_response(request, response.body, {})
 
 

@@ -77,11 +77,11 @@ def read_run(
 def find_run(
     client: Client, job_id: str, namespace: str | None = None, *, wait_s: float = 0
 ) -> Run | None:
-    """Like `read_run`, but return None if the job has no run, or if the cluster does not record runs yet."""
+    """Like `read_run`, but return None if the job has no run."""
     try:
         return read_run(client, job_id, namespace, wait_s=wait_s)
     except ApiError as error:
-        if error.code == 404 or error.has_code("log-format") or error.has_code("unsupported"):
+        if error.code == 404:
             return None
         raise
 

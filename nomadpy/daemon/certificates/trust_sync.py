@@ -30,7 +30,7 @@ from nomadpy.rpc.revocation_gate import PeerGate
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import NomadError, UnsupportedError
+from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.runtime.files.atomic_file import replace_file
@@ -42,7 +42,6 @@ ROTATING_WAIT_S = 5.0
 """Reports are repeated sooner during a rotation, because one is lost if its server crashes before passing it on."""
 CALL_S = 10.0
 REWATCH_S = 1.0
-OLD_SERVERS_S = 15.0
 
 
 class TlsControl(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,8 +112,6 @@ class TrustSync:
             ).bundle:
                 self._gate.update(reply.bundle)
                 request = TrustSyncRequest(version=self._gate.bundle.version, wait_s=WAIT_S)
-        except UnsupportedError:
-            await asyncio.sleep(OLD_SERVERS_S)
         except NomadError as error:
             log.debug("failed to fetch the trust bundle", server=address, error=error.message)
 
@@ -140,8 +137,6 @@ class TrustSync:
         try:
             is_settled = await self._report(caller) and not self._problem
             wait_s = WAIT_S if self._gate.bundle.server_keys is None else ROTATING_WAIT_S
-        except UnsupportedError:
-            is_settled, wait_s = True, OLD_SERVERS_S
         except NomadError as error:
             log.debug("failed to report the certificate", error=error.message)
             is_settled = False

@@ -36,7 +36,6 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
     PermissionDeniedError,
-    UnsupportedError,
 )
 from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.units import SECOND
@@ -182,11 +181,7 @@ class SelfFaults:
 
     async def _policy(self) -> NodeFaultPolicy:
         if self._caller is not None:
-            # Servers of earlier releases have no such setting.
-            with contextlib.suppress(UnsupportedError):
-                return await self._caller.call(
-                    faults.NODE_POLICY, Read(), timeout_s=_SERVER_TIMEOUT_S
-                )
+            return await self._caller.call(faults.NODE_POLICY, Read(), timeout_s=_SERVER_TIMEOUT_S)
         return NodeFaultPolicy()
 
     async def _announce(self, fault: NodeFault, token: str) -> None:

@@ -10,7 +10,7 @@ from nomadpy.models.images import Blob
 class RunBlobsStore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=136):
     """Record blobs that `nodes` have, within the namespace's quota. alloc_id: the allocation that wrote them, or "".
 
-    owner: the job whose share of the quota they count toward, or "" before FILE_OWNERS_FORMAT.
+    owner: the job whose share of the quota they count toward, or "" before log format 15.
     """
 
     namespace: str

@@ -3,18 +3,8 @@
 from __future__ import annotations
 
 from nomadpy.jobspec.schedules.cron import next_launch
-from nomadpy.jobspec.schedules.repeating_interval import is_repeat
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-
-REPEATS_FORMAT = 9
-"""The first log format that supports ISO 8601 repeating intervals, which an older leader could not launch."""
-
-
-def uses_repeats(job: Job) -> bool:
-    """Whether any of the job's schedules is an ISO 8601 repeating interval."""
-    periodic = job.periodic
-    return periodic is not None and any(map(is_repeat, periodic.specs or [periodic.spec]))
 
 
 def launch_after(job: Job, after_ns: int) -> int | None:

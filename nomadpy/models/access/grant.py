@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from nomadpy.models.base import Wire
 from nomadpy.models.calls.base import Call
 
-GRANTS_FORMAT = 13
 GRANTS_ATTRIBUTE = "driver.docker.allow_grants"
 """Whether a node honors grants: "true" or "false". Older nodes lack it, and honor none."""
 FORMS = "path=PATH, path=PATH:ro, device=/dev/NAME, cap=NAME, security-opt=OPTION, log-driver=NAME, runtime=NAME, nfs=HOST:PATH or privileged"

@@ -10,8 +10,6 @@ from nomadpy.models.envelope import DEFAULT_NAMESPACE
 EVERYONE = "*"
 """In `Namespace.shared_with`: every namespace, including those created later."""
 
-SHARING_FORMAT = 10
-TEAM_FORMAT = 12
 DEFAULT_MAX_PROCESSES = 4096
 
 
@@ -83,11 +81,6 @@ class Namespace(Wire, frozen=True, kw_only=True, omit_defaults=True):
     shared_with: list[str] | None = None
     history_start: int | None = None
     team: Team | None = None
-
-    @property
-    def has_claim_rules(self) -> bool:
-        """Whether it uses fields that need log format 10."""
-        return self.port_configuration is not None or self.host_name_configuration is not None
 
     @property
     def allows_host_mode(self) -> bool:

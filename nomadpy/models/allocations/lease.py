@@ -7,7 +7,6 @@ import msgspec
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import TaskGroup, find_group
 
-LEASES_FORMAT = 11
 MIN_LEASE_S = 10.0
 """A shorter lease would expire during an ordinary leader election or agent restart."""
 FAILOVER_LEASE_S = 60.0

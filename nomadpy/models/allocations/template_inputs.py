@@ -10,8 +10,6 @@ KIND = "Template Inputs Changed"
 VERSION = "job_version"
 """The event detail that holds the job version at the time of the change."""
 MODE = "deploy"
-SINCE_FORMAT = 7
-"""The first log format that supports `inputs_version`."""
 
 
 def deploys_inputs(job: Job) -> bool:

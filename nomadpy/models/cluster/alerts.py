@@ -12,8 +12,6 @@ from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 
-ALERTS_FORMAT = 11
-ROUTE_DETAILS_FORMAT = 14
 MAX_CLOCK_SKEW_S = 10.0
 
 Severity = Literal["warning", "critical"]

@@ -10,10 +10,6 @@ from msgspec.structs import replace
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.runtime.units import SECOND
 
-POLICY_FORMAT = 12
-ROTATION_FORMAT = 14
-PAUSED_CHANGE_FORMAT = 15
-"""From this log format on, every server knows `BackupChange.keeps_paused`."""
 SIGNED_ACCESS_FORMAT = 16
 """From this log format on, every server signs nodes' requests, so nodes need no storage key."""
 RELAY_PORT = 8011
@@ -168,7 +164,7 @@ class LostServers(Wire, frozen=True, kw_only=True):
 class RestoreTest(Wire, frozen=True, kw_only=True):
     """The latest test restore. note: why it was skipped or partial. downloaded_bytes: in that test period.
 
-    failures: consecutive ones. only_opened: the keys opened the backup, which exceeds the budget. It needs ROTATION_FORMAT.
+    failures: consecutive ones. only_opened: the keys opened the backup, which exceeds the budget.
     """
 
     time: int = 0

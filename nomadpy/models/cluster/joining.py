@@ -15,8 +15,6 @@ from nomadpy.models.envelope import Shown, WriteOptions
 JoinRole = Literal["server", "client"]
 """The roles that a host can join as. Permission to join as a server also covers joining as a client."""
 
-POOL_TOKENS_FORMAT = 15
-"""The first log format with pool tokens and the history of joins."""
 POOL_TOKEN_TTL_NS = 3650 * 24 * 3600 * 10**9
 """The default and longest lifetime of a pool token. It is meant to end by being deleted."""
 

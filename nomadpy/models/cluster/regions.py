@@ -12,9 +12,6 @@ from nomadpy.models.jobs.job import RegionRollout
 from nomadpy.models.nodes.node import NodePool
 from nomadpy.models.quotas.quota import QuotaSpec
 
-REGIONS_FORMAT = 9
-"""The log format that federation needs."""
-
 RowKey = tuple[str, str]
 """The name of a table, and a key in it."""
 

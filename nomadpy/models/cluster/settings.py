@@ -10,7 +10,6 @@ from nomadpy.models.calls.base import Call
 from nomadpy.models.cluster.backups import EarlierRepository, Storage
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 
-SETTINGS_FORMAT = 11
 APPLIED_ATTRIBUTE = "unique.cluster_settings.applied"
 """The index of the settings that a client uses, or LOCAL if its files override them."""
 LOCAL = "local"

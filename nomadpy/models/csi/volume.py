@@ -16,7 +16,6 @@ from nomadpy.models.nodes.node import CSITopology
 from nomadpy.models.replies import CSISnapshot
 
 SINCE_FORMAT = 10
-NODE_ONLY_FORMAT = 11
 
 ACCESS_MODES = (
     "single-node-reader-only",

@@ -27,9 +27,6 @@ FAILING_REQUESTS = "failing-requests"
 FAILING_DEPENDENCY = "failing-dependency"
 """The reason code for a job that is degraded only because something that it needs on a node is failing."""
 
-SINCE_FORMAT = 10
-"""The first log format that stores health. Before it, health is only computed on request."""
-
 
 class LastRun(Wire, frozen=True, kw_only=True):
     """The most recently launched child job that has finished. Times are Unix nanoseconds."""

@@ -8,7 +8,6 @@ import msgspec
 
 from nomadpy.models.jobs.task import Task
 
-RESIZE_FORMAT = 15
 IN_PLACE, REPLACE = "in-place", "replace"
 HARD_LIMIT = "memory_hard_limit"
 """The Docker option that is part of a task's size."""

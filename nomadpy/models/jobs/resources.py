@@ -12,8 +12,6 @@ from nomadpy.models.jobs.lifecycle import TaskLifecycle
 
 NOMINAL_SHARE = 1
 """The share of a task whose use of a device is unknown. It keeps the device from tasks that need all of it."""
-SEVERAL_SHARES_FORMAT = 14
-"""The first log format whose servers all accept a share of more than one device."""
 
 
 class DNSConfig(Wire, frozen=True, kw_only=True):

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from nomadpy.models.base import Wire
 
 RUN_FILES_FORMAT = 14
-FILE_OWNERS_FORMAT = 15
 RESULT_PROBLEMS_FORMAT = 15
 """For `output_problems` and `memory_problem`."""
 
@@ -89,7 +88,7 @@ class RunBlob(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A row of the run blobs table. nodes: those with a verified copy, sorted. store_index: when it was last uploaded.
 
     owner: the job that stored it first, whose share it counts toward. is_stdout: whether that job stored it as stdout.
-    Neither is set before FILE_OWNERS_FORMAT.
+    Neither is set before log format 15.
     """
 
     namespace: str

@@ -13,7 +13,6 @@ from nomadpy.models.envelope import QueryOptions, WriteOptions
 
 PLACEHOLDER_NAME = "nomadpy: certificate not issued yet"
 """The subject of the certificate that a node serves until ACME has issued one."""
-CERTIFICATES_FORMAT = 10
 
 Kind = Literal["acme", "cluster", "reference", "uploaded", "account"]
 """The first three are named by a host: its certificate from ACME or the cluster CA, or its use of an uploaded one.

@@ -10,8 +10,6 @@ from nomadpy.models.base import Duration, Wire
 from nomadpy.models.network.middleware import Middleware
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 
-INGRESS_FORMAT = 10
-BACKEND_CA_FORMAT = 12
 HAPROXY_ATTRIBUTE = "ingress.haproxy.version"
 """The node attribute that is set if the node can serve routes."""
 POOL_META = "nomadpy_ingress"

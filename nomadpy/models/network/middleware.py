@@ -8,7 +8,6 @@ import msgspec
 
 from nomadpy.models.base import Duration, Wire
 
-MIDDLEWARE_FORMAT = 11
 VARIABLES = "nomad/ingress/"
 """The only variables that routes can use."""
 DEFINITIONS = f"{VARIABLES}middleware/"

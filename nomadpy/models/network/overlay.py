@@ -8,7 +8,6 @@ from typing import Literal
 
 from nomadpy.models.base import Wire
 
-SINCE_FORMAT = 10
 WIREGUARD_PORT = 4650
 VXLAN_PORT = 4651
 

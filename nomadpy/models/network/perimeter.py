@@ -10,7 +10,6 @@ from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.models.network.service_tags import PRIVATE_PORTS_KEY
 
-PERIMETER_FORMAT = 12
 DYNAMIC_PORTS_SETTING = "network.dynamic_ports_allow"
 TRUSTED_SETTING = "network.trusted_sources"
 ALL, NONE = "all", "none"

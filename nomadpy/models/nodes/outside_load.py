@@ -9,9 +9,6 @@ from typing import NamedTuple
 
 from nomadpy.models.nodes.node import Node, pressure_of
 
-LOAD_FORMAT = 15
-"""The log format that stores the scheduler's setting, and the target node of a move."""
-
 OUTSIDE_LOAD_ATTRIBUTE = "unique.outside_load"
 """Such as `cpu=0,memory=6144,disk=0`. It is absent if there is no outside load."""
 OVERLOADED_ATTRIBUTE = "unique.overloaded"

@@ -11,8 +11,6 @@ from nomadpy.models.base import Wire, always
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration
 
-BACKUP_FORMAT = 10
-RECOVERY_FORMAT = 11
 _COPY_PREFIX = "unique.host_volume.copy."
 COPY_ATTRIBUTE = _COPY_PREFIX + "{}"
 """The node attribute that holds a VolumeCopy as JSON."""

@@ -11,7 +11,6 @@ from nomadpy.models.calls.base import Call
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.node import Node
 
-CONFLICT_FORMAT = 14
 CONFLICT_ATTRIBUTE = "unique.host_volume.{}.conflict"
 """The node attribute that holds a VolumeConflict as JSON."""
 

@@ -8,7 +8,6 @@ from collections.abc import Collection, Mapping
 from nomadpy.models.jobs.preview import PREVIEW_DISK_PLUGIN
 from nomadpy.models.nodes.node import HostVolumeInfo
 
-SHARED_NAMES_FORMAT = 12
 _BY_ID = ("", "mkdir", PREVIEW_DISK_PLUGIN)
 """The plugins whose paths do not depend on a volume's name. A registered volume has none."""
 

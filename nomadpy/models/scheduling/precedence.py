@@ -14,8 +14,6 @@ KEPT_TURN = "capacity kept for a run whose turn comes first"
 FAILED_HERE = "its earlier failure on the node"
 FAILING_NODE = "the job's repeated failures on the node"
 """More such reasons. Like KEPT_ROOM, they are stored and compared, so they must not change."""
-FAIR_QUEUE_FORMAT = 15
-"""Jobs take turns and avoid nodes from this log format on. An older leader would not wake the evaluations that wait for that."""
 AWAITS_RUNS = "waiting for running batch work to finish and free capacity"
 """The description of a stack's blocked evaluation, and the reason for its health, if that is all it needs."""
 PATIENCE_S = 900

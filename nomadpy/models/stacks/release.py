@@ -15,12 +15,6 @@ from nomadpy.models.stacks.trial import Trial
 MAX_JOBS = 500
 MAX_TEXT = 200
 """Characters, for each part of a release's origin."""
-SCALING_FORMAT = 15
-"""The log format that has `StackRelease.is_scaling`."""
-OVERLAP_FORMAT = 15
-"""The log format that has `StoredRelease.overlapped`."""
-KNOWN_FAILURES_FORMAT = 15
-"""The log format that has `Baseline.known_failures`."""
 WATCH_S = 180
 """How long the requests and crashes of a deployed release can still fail it."""
 

@@ -6,9 +6,6 @@ from typing import Literal
 
 from nomadpy.models.base import Wire
 
-TRIALS_FORMAT = 15
-"""The log format that has trials, and the parts of a baseline other than server errors."""
-
 TrialState = Literal["checking", "comparing", "warming", "passed", "failed"]
 
 

@@ -10,7 +10,6 @@ from typing import NamedTuple
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view
 from nomadpy.local import backups
-from nomadpy.models.cluster.backups import ROTATION_FORMAT
 from nomadpy.models.cluster.cluster_status import ClientStatus, ClusterStatus, ServerStatus
 from nomadpy.models.cluster.hosts import HostAgent
 from nomadpy.models.cluster.operator import MissingServer
@@ -210,8 +209,6 @@ class Recover(ClusterOperation[RecoverOptions]):
             if not (server_ids and backups.overview(self.client).policy.url):
                 return f"{risk}, and write to any backup location that those use."
             backups.retire_servers(self.client, server_ids)
-            if self._status().upgrade.log_format < ROTATION_FORMAT:
-                return f"{risk}, and write to your backups unless they run nomadpy 0.4 or later."
         except CliError as error:
             self.progress.warn(f"Warning: {error}\nTo try that again, rerun this command.")
             return f"{risk} and write to your backups."

@@ -27,6 +27,7 @@ from nomadpy.provisioning.remote.operation import ClusterOperation, HostOptions,
 from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.servers import server_health, step_down, unhealthy_servers
 from nomadpy.provisioning.remote.setup import load_bundle
+from nomadpy.provisioning.supported_clusters import require_supported
 
 _RESUME = "Fix the problem and rerun this command to resume."
 
@@ -161,6 +162,8 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
         hosts = [host.facts for host in self.hosts.open_all(self.options.hosts, members)]
         target = Target(bundle.version, bundle.name) if bundle else Target(self.options.to)
         status = self._status()
+        if bundle:
+            require_supported(status)
         plan = make_plan(target, hosts, members, status.servers)
         # Once the upgrade is finalized, the changes have already taken effect.
         if bundle and plan.switches and status.upgrade.log_format < HIGHEST:
@@ -231,15 +234,10 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
                     "Start or replace each such server, or pass -force to accept an outage of the API."
                 )
             host.report(f"Continuing because of -force, although {problem}")
-        # Step down first, because the next leader is already upgraded and supports the announcement.
         step_down(client, host)
         name = host.agent.name
         # The restart, the health check and a rollback can each take the whole timeout.
-        with announced_restart(client, name, 3 * timeout_s, keeps_tasks=True) as is_recorded:
-            if host.agent.node_id and not is_recorded:
-                host.report(
-                    "The current leader cannot wait for this restart. If it takes over 10 seconds, tasks may be rescheduled"
-                )
+        with announced_restart(client, name, 3 * timeout_s, keeps_tasks=True):
             self._restart(host, environment)
 
     def _obstacle(self, host: Host) -> str:

@@ -61,13 +61,11 @@ def rebalance(
     *,
     entropy: Entropy,
     now_ns: int,
-    sets_targets: bool = True,
 ) -> RebalanceResponse:
     """Return the proposed moves without changing anything; dry_run is ignored.
 
     All moves happen concurrently, so together they must respect every group's availability block. Without a goal,
-    relief comes first. sets_targets: whether the log format can store a move's target. If not, the scheduler's own
-    algorithm chooses it.
+    relief comes first.
     """
     table = NodeTable()
     table.catch_up(snapshot)
@@ -75,9 +73,9 @@ def rebalance(
     def propose(goal: str) -> RebalanceResponse:
         skipped: set[_JobKey] = set()
         for _ in range(_ATTEMPTS):
-            search = _Search(snapshot, table, request, goal, entropy, now_ns, sets_targets)
+            search = _Search(snapshot, table, request, goal, entropy, now_ns)
             proposal = search.proposal(skipped)
-            transitions = transitions_of(proposal.moves or (), sets_targets=sets_targets)
+            transitions = transitions_of(proposal.moves or ())
             strays = _strays(snapshot, proposal.moves or [], transitions, entropy, now_ns)
             if not strays:
                 return proposal
@@ -94,11 +92,11 @@ def rebalance(
     return propose(request.goal or _goal_of(snapshot))
 
 
-def transitions_of(moves: Iterable[Move], *, sets_targets: bool) -> dict[str, DesiredTransition]:
+def transitions_of(moves: Iterable[Move]) -> dict[str, DesiredTransition]:
     """Return the transitions that start the moves, by allocation ID."""
     return {
         move.alloc_id: DesiredTransition(
-            migrate=True, reschedule=False, target_node_id=move.to_node_id if sets_targets else None
+            migrate=True, reschedule=False, target_node_id=move.to_node_id
         )
         for move in moves
     }
@@ -169,7 +167,6 @@ class _Search:
         goal: str,
         entropy: Entropy,
         now_ns: int,
-        sets_targets: bool,
     ) -> None:
         self._snapshot = snapshot
         self._table = table
@@ -181,7 +178,6 @@ class _Search:
         self._live: dict[tuple[str, str], list[Allocation]] = {}
         self._survivors = Survivors(snapshot)
         self._spent: dict[_JobKey, int] = {}
-        self._sets_targets = sets_targets
         # The jobs are evaluated in any order, so no move may depend on the capacity that another frees.
         self._sources: set[str] = set()
         self._rows = [
@@ -300,9 +296,8 @@ class _Search:
         live = self._job_allocs(job)
         cluster = Cluster(self._snapshot, self._table, self._table.view(job), live)
         config = effective_config(self._snapshot, job)
-        if self._sets_targets:
-            algorithm = _algorithm_for(self._goal, config.scheduler_algorithm)
-            config = msgspec.structs.replace(config, scheduler_algorithm=algorithm)
+        algorithm = _algorithm_for(self._goal, config.scheduler_algorithm)
+        config = msgspec.structs.replace(config, scheduler_algorithm=algorithm)
         placer = GroupPlacer(
             cluster, job, group, config, self._entropy, index=max(0, alloc_index(alloc))
         )

@@ -46,12 +46,10 @@ def settle(
     wishes: Wishes,
     *,
     events: dict[str, list[ScalingEvent]],
-    remember: bool,
 ) -> Counted:
     """Return the job to register in place of `present`.
 
-    events: the current job's scaling events, newest first. remember: whether the log format supports `file_count`
-    (fsm/formats.py).
+    events: the current job's scaling events, newest first.
     """
     before = {group.name: group for group in (present.task_groups if present else None) or []}
     groups: list[TaskGroup] = []
@@ -78,7 +76,7 @@ def settle(
         file_count = group.count
         if not wishes.from_file and file_count == old.count:
             file_count = _file_count(old)
-        groups.append(_with_count(group, count, file_count if remember else None))
+        groups.append(_with_count(group, count, file_count))
     return Counted(
         job=msgspec.structs.replace(job, task_groups=groups or job.task_groups),
         lost=lost,
@@ -86,9 +84,9 @@ def settle(
     )
 
 
-def scaled_to(group: TaskGroup, count: int, *, remember: bool) -> TaskGroup:
+def scaled_to(group: TaskGroup, count: int) -> TaskGroup:
     """The group with a count that did not come from its job file."""
-    return _with_count(group, count, _file_count(group) if remember else None)
+    return _with_count(group, count, _file_count(group))
 
 
 def _count(group: TaskGroup, old: TaskGroup, wishes: Wishes, *, stopped: bool) -> tuple[int, str]:

@@ -9,16 +9,13 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands import AlertChannelSet, AlertSilenceSet
-from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
-    ALERTS_FORMAT,
     FAULT,
     KINDS,
     MAX_GRACE_S,
     OUTAGE,
     RESTART,
-    ROUTE_DETAILS_FORMAT,
     RUNS_CHANNEL,
     Alert,
     AlertChannel,
@@ -30,7 +27,6 @@ from nomadpy.models.cluster.alerts import (
     capability_for,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
-from nomadpy.models.jobs.run import RUNS_FORMAT
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import alerts as methods
@@ -40,7 +36,6 @@ from nomadpy.server.alerts.channel_rules import classify
 from nomadpy.server.alerts.messages import sample_notice
 from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.kernel.endpoint_base import Services, commit, done, written
-from nomadpy.server.kernel.leader.clock_watch import can_rewind
 from nomadpy.server.kernel.problems import HOUR, MAX_TEXT, by_urgency, digest
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.workloads.runs.notices import target_of
@@ -100,12 +95,10 @@ class AlertEndpoints:
 
     async def set_channel(self, context: CallContext, request: ChannelWrite) -> Answer:
         """Add or replace a channel."""
-        self._require_format()
         spec, namespace, permissions = request.spec, namespace_of(request), context.principal.rights
         channel_type, scheme = classify(spec, restricted=not permissions.management)
         target = spec.url
         if channel_type == RUNS_CHANNEL:
-            require_format("a runs channel", RUNS_FORMAT, self._core.log_format())
             if namespace == ALL_NAMESPACES:
                 raise InvalidRequestError(
                     "a runs channel belongs to its jobs' namespace; specify it, as in -namespace default"
@@ -126,7 +119,7 @@ class AlertEndpoints:
                 if needed.startswith("namespace:") and not permissions.allows(needed, namespace)
             ),
         )
-        if channel.restricted and self._core.log_format() >= ROUTE_DETAILS_FORMAT:
+        if channel.restricted:
             can_read_logs = permissions.allows("namespace:read-logs", namespace)
             channel = msgspec.structs.replace(channel, can_read_logs=can_read_logs)
         if channel_type == "apprise":
@@ -162,7 +155,6 @@ class AlertEndpoints:
 
     async def set_silence(self, _: CallContext, request: SilenceWrite) -> Answer:
         """Add a silence, or replace the one with the same subject and kind."""
-        self._require_format()
         spec, namespace = request.spec, namespace_of(request)
         if not spec.subject.startswith(_SUBJECT_PREFIXES) and spec.subject not in (
             "*",
@@ -207,7 +199,7 @@ class AlertEndpoints:
             subject=spec.subject,
             kind=spec.kind,
             comment=spec.comment,
-            start_time=now_ns if can_rewind(self._core) else msgspec.UNSET,
+            start_time=now_ns,
             end_time=now_ns + spec.duration,
         )
         response = await commit(
@@ -242,17 +234,10 @@ class AlertEndpoints:
             ) and permissions.allows(needed, namespace)
 
         def read(snapshot: Snapshot) -> Found:
-            self._require_format()
             rows = list(filter(is_visible, values(snapshot.rows(table))))
             return Found(index=snapshot.table_index(table.name), value=show(rows))
 
         return await self._queries.answer(request.options, [("table", table.name)], read)
-
-    def _require_format(self) -> None:
-        if (current := self._core.log_format()) < ALERTS_FORMAT:
-            raise InvalidRequestError(
-                needs_finalization("alerting", ALERTS_FORMAT, current), subcode="log-format"
-            )
 
     @contextlib.contextmanager
     def _exclusive(self, namespace: str) -> Iterator[None]:

@@ -11,7 +11,6 @@ from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     AGENT_RESTART,
     AGENT_RESTART_GRACE_S,
-    ALERTS_FORMAT,
     REBOOT_GRACE_S,
     RESTART,
     SETTLE_S,
@@ -84,7 +83,7 @@ class HostEndpoints:
         if stored and report.is_back:
             settle_s = 0 if kept_tasks else SETTLE_S
             silence = replace(stored, end_time=min(stored.end_time, now_ns + settle_s * SECOND))
-        elif is_new and not report.is_back and state.log_format() >= ALERTS_FORMAT:
+        elif is_new and not report.is_back:
             # Leave room for the operators' own silences.
             if len(restarting_hosts(state, now_ns)) >= MAX_SILENCES // 2:
                 raise ConflictError("too many hosts are restarting at the same time")

@@ -11,7 +11,6 @@ from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.service_tags import FAILOVER_TAG
-from nomadpy.models.scheduling.precedence import FAIR_QUEUE_FORMAT
 from nomadpy.scheduler.failing_nodes import streaks
 from nomadpy.server.kernel.problems import (
     HOUR,
@@ -100,8 +99,6 @@ def memory(facts: Facts) -> Results:
 def avoided_nodes(facts: Facts) -> Results:
     """Report the nodes that a batch job avoids. Its retries succeed elsewhere, so job health does not show them."""
     state = facts.state
-    if state.log_format() < FAIR_QUEUE_FORMAT:
-        return
     problems = {}
     for key in state.histories_with_failures():
         namespace, job_id, _ = key

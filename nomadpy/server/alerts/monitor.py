@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from nomadpy.fsm.commands import AlertNoticesUpdate, AlertsUpdate
-from nomadpy.models.cluster.alerts import ALERTS_FORMAT, SETTLE_S, Alert
+from nomadpy.models.cluster.alerts import SETTLE_S, Alert
 from nomadpy.models.cluster.machines import HostCopy
 from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.volume_usage import used_bytes
@@ -146,8 +146,6 @@ class AlertMonitor(Duty):
 
     @counted
     async def _round(self) -> None:
-        if self._core.snapshot().log_format() < ALERTS_FORMAT:
-            return
         facts = self._with_error_onsets(self._facts())
         results: list[Problem | Unknown] = []
         is_complete = True

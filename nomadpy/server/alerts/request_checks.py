@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.calls.services import IngressTraffic
-from nomadpy.models.cluster.alerts import ROUTE_DETAILS_FORMAT, Alert, Severity
+from nomadpy.models.cluster.alerts import Alert, Severity
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.request_summary import SLOW_MS
 from nomadpy.models.network.requests import PathRequests, ServiceRequests
@@ -162,10 +162,7 @@ def _problem(
         f"See {inspect} and the application's logs.",
         wait_s=_WAITS_S[condition.kind],
     )
-    alert = replace(problem.alert, start_time=restart_ns)
-    if facts.state.log_format() < ROUTE_DETAILS_FORMAT:
-        return problem._replace(alert=alert)
-    alert = replace(alert, jobs=tuple(job_ids))
+    alert = replace(problem.alert, start_time=restart_ns, jobs=tuple(job_ids))
     if worst_paths:
         alert = replace(alert, worst_path=f"{worst_paths[0].method} {worst_paths[0].path}")
     return problem._replace(alert=alert)

@@ -12,7 +12,7 @@ from nomadpy.fsm.commands import (
     SchedulerConfigSet,
 )
 from nomadpy.models.cluster.operator import SchedulerConfiguration
-from nomadpy.models.network.overlay import SINCE_FORMAT, ClusterNetwork
+from nomadpy.models.network.overlay import ClusterNetwork
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.access.keyring.key_rotation import KeyRotation
@@ -59,11 +59,7 @@ class NewCluster(Duty):
             )
         network = core.settings.cluster_network
         is_unset = not cluster_network(snapshot).modify_index
-        if (
-            is_unset
-            and network != ClusterNetwork(isolate_namespaces=network.isolate_namespaces)
-            and core.snapshot().log_format() >= SINCE_FORMAT
-        ):
+        if is_unset and network != ClusterNetwork(isolate_namespaces=network.isolate_namespaces):
             await core.propose(ClusterNetworkSet(config=network, cas=0))
         if snapshot.autopilot_config().create_index == 0:
             await core.propose(AutopilotConfigSet(config=core.settings.autopilot, cas=None))

@@ -11,13 +11,13 @@ from typing import Protocol
 
 from nomadpy.fsm import formats
 from nomadpy.fsm.codec import EntryCodec, compress, serialize
-from nomadpy.fsm.commands import Applied, Command, Entry, LogFormatSet, PackedPlans, PlanResults
+from nomadpy.fsm.commands import Applied, Command, Entry, LogFormatSet, PlanResults
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.entropy import Entropy
-from nomadpy.runtime.errors import LogFormatError, NomadError, NotLeaderError
+from nomadpy.runtime.errors import LogFormatError, NoLeaderError, NomadError, NotLeaderError
 from nomadpy.runtime.metrics import Registry
 from nomadpy.server.kernel.extensions import Extensions
 from nomadpy.server.kernel.settings import ServerSettings
@@ -110,6 +110,8 @@ class Core:
         self._commits = self.metrics.meter(("nomad.raft.apply",), "nomad.raft.commitTime")
         # Set by log_format.py, which knows the other servers.
         self.common_format: Callable[[], int] = lambda: settings.log_formats[1]
+        self.oldest_format = min(formats.PREVIOUS, settings.log_formats[1])
+        """The oldest format in which this server can lead."""
         self.kept_authority: RootKey | None = None
         """The CA from this server's previous run. It signs the server's own certificate until the
         state is available.
@@ -138,7 +140,7 @@ class Core:
         LogFormatError (definite) until the upgrade that introduced the command is finalized.
         """
         if not isinstance(command, LogFormatSet):
-            self.require_format(type(command))
+            self._require_format(type(command))
         entry = Entry(
             request_id=request_id,
             now_ns=self.clock.now_ns(),
@@ -156,16 +158,18 @@ class Core:
             return result
         return Applied(index=index, value=result)
 
-    def require_format(self, kind: type[Command]) -> None:
-        """Raise LogFormatError until the upgrade that introduced this kind of command is finalized."""
-        needed = formats.format_of(kind)
-        if needed > formats.LOWEST and needed > (present := self.log_format()):
+    def _require_format(self, kind: type[Command]) -> None:
+        needed, present = formats.format_of(kind), self.log_format()
+        if present < self.oldest_format:
+            raise NoLeaderError(
+                f"the leader has not migrated the log from format {present} yet; see its log"
+            )
+        if needed > present:
             raise LogFormatError(formats.needs_finalization("this request", needed, present))
 
     async def _encoded(self, entry: Entry) -> bytes:
         if isinstance(entry.command, PlanResults):
-            packed = self.log_format() >= formats.format_of(PackedPlans)
-            return self._codec.encode(entry, packed=packed)
+            return self._codec.encode(entry)
         data = serialize(entry)
         if len(data) > THREAD_BYTES:
             return await asyncio.to_thread(compress, data)

@@ -38,7 +38,6 @@ class Submission(NamedTuple):
     settings: ServerSettings
     snapshot: Snapshot
     namespace: Namespace
-    log_format: int
     may_read: Callable[[str], bool]
 
 

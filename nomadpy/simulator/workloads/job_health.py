@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.models.jobs.health import SINCE_FORMAT, HealthNotification
+from nomadpy.models.jobs.health import HealthNotification
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ProviderError
 from nomadpy.server.kernel.settings import WebhookSettings
@@ -47,8 +47,6 @@ class HealthReceiver:
             return "no leader"
         core = leader.process.server.core
         snapshot = core.snapshot()
-        if snapshot.log_format() < SINCE_FORMAT:
-            return ""
         for job in snapshot.jobs(None):
             record = record_of(snapshot, job)
             health = assess(

@@ -27,7 +27,6 @@ from nomadpy.simulator.workloads.jobs import CALL_TIMEOUT_S
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables import restored_locks
 
 ACCOUNTS = ("bank/a", "bank/b", "bank/c")
 BALANCE = 100
@@ -162,9 +161,7 @@ class KVWorkload:
         if changes.restored:
             # An operator's restore discards later writes on purpose.
             self._restored_at = changes.index
-            if snapshot.log_format() < restored_locks.SINCE_FORMAT:
-                self._free_at = 0.0
-            elif changes.command == "Restore" and holder != self._holder:
+            if changes.command == "Restore" and holder != self._holder:
                 self._violations.append(
                     f"entry {changes.index}: a restore moved the lock from {self._holder!r} to {holder!r}"
                 )

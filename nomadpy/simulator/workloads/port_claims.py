@@ -9,7 +9,7 @@ from typing import Any
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.envelope import Answer, WriteOptions
-from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT, host_names, proxy_ports, static_ports
+from nomadpy.models.nodes.host_ports import host_names, proxy_ports, static_ports
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.method import Method, Q
 from nomadpy.rpc.methods import jobs
@@ -38,8 +38,7 @@ class ClaimUsers:
     async def run(self, stop: asyncio.Event) -> None:
         """Compete until `stop` is set."""
         while not stop.is_set():
-            if self._is_enforced():
-                await asyncio.gather(*map(self._register, self._names))
+            await asyncio.gather(*map(self._register, self._names))
             await asyncio.sleep(self._entropy.uniform(0.5, 2.0))
             await self.stop_jobs()
             await asyncio.sleep(self._entropy.uniform(0.0, 2.0))
@@ -48,11 +47,6 @@ class ClaimUsers:
         """Try once to stop every tenant's job."""
         requests = [JobDeregister(job_id=name, options=self._options()) for name in self._names]
         await asyncio.gather(*(self._call(jobs.DEREGISTER, request) for request in requests))
-
-    def _is_enforced(self) -> bool:
-        leader = self._cluster.leader()
-        process = leader.process if leader is not None else None
-        return process is not None and process.store.snapshot().log_format() >= CLAIMS_FORMAT
 
     async def _register(self, name: str) -> None:
         job = _job(name, self._entropy.choice(KINDS), self._entropy.choice(PORTS))

@@ -9,7 +9,6 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.scheduler.reconcile.descriptions import UPDATING
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.deployments import ROLLBACK_FORMAT
 from nomadpy.state.tables.jobs import same_spec
 
 ROLLED_BACK = " - rolling back to job version "
@@ -17,9 +16,6 @@ ROLLED_BACK = " - rolling back to job version "
 
 def update_problem(snapshot: Snapshot, changes: list[Change]) -> str:
     """Return the invariant that an entry violated, or ""."""
-    if snapshot.log_format() < ROLLBACK_FORMAT:
-        # Some decisions may come from servers on an earlier release.
-        return ""
     stopped: dict[tuple[str, str, str], int] = {}
     placed: dict[tuple[str, str, str], Allocation] = {}
     for change in changes:

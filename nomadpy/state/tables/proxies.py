@@ -34,9 +34,6 @@ from nomadpy.state.tables.alloc_endpoints import forbidden_cidr, is_borrowed
 from nomadpy.state.tables.instance_addresses import for_proxy, may_be_local
 from nomadpy.state.tables.service_blocks import at_own_port, is_declared_by, service_blocks
 
-SINCE_FORMAT = 7
-"""The first log format that allows `proxy` blocks. Older servers would drop them."""
-
 Claim = tuple[str, str]
 """What only one service can have: ("tcp port", "8080") or ("host name", "www.example.org")."""
 TableEntry = tuple[str, str, Service | None]

@@ -76,7 +76,7 @@ def _with_memory_problems(result: AllocResult | None, update: Allocation) -> All
 def room(
     reads: Reads, namespace: str, limit_bytes: int, *, is_stdout: bool, owner: str
 ) -> tuple[int, int]:
-    """Return how many more bytes and blobs a job can store. owner: "" before FILE_OWNERS_FORMAT."""
+    """Return how many more bytes and blobs a job can store. owner: "" before log format 15."""
     used = reads.rows(RUN_BLOBS).total(namespace)
     return (
         _room(used, "bytes", limit_bytes, is_stdout=is_stdout, owner=owner),
@@ -137,7 +137,7 @@ def check_quota(
 def _check_namespace(
     used: Amounts, namespace: str, new: Collection[Blob], limit_bytes: int, *, is_stdout: bool
 ) -> None:
-    """The rule before FILE_OWNERS_FORMAT: jobs have no shares, and stdout is stored only while half of the quota is free."""
+    """The rule before log format 15: jobs have no shares, and stdout is stored only while half of the quota is free."""
     divisor = 2 if is_stdout else 1
     limit = "the limit for storing stdout" if is_stdout else "the limit"
     if used.get("blobs", 0) + len(new) > MAX_BLOBS // divisor:

@@ -20,8 +20,6 @@ from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import releases, services
 from nomadpy.state.tables.release_trials import Trials
 
-SINCE_FORMAT = 11
-
 
 def follow(
     tx: Transaction, changes: list[Change], ended: Sequence[ServiceRegistration]

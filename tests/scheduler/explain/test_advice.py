@@ -172,7 +172,7 @@ def propose(world: World, **fields) -> RebalanceResponse:
 def carry_out(world: World, proposal: RebalanceResponse, rng: random.Random) -> None:
     """Evaluate the jobs in any order, as the broker may, and check that each allocation reaches its target."""
     with world.transaction() as tx:
-        alloc_writes.transition(tx, transitions_of(proposal.moves, sets_targets=True))
+        alloc_writes.transition(tx, transitions_of(proposal.moves))
     job_ids = sorted({move.job_id for move in proposal.moves})
     for job_id in rng.sample(job_ids, len(job_ids)):
         world.run(world.snapshot.job("default", job_id), "alloc-stop")

@@ -22,7 +22,7 @@ def plain(count: int) -> Job:
 
 def scaled(present: Job, count: int) -> Job:
     (group,) = present.task_groups or []
-    return Job(id="web", task_groups=[scaled_to(group, count, remember=True)])
+    return Job(id="web", task_groups=[scaled_to(group, count)])
 
 
 def register(
@@ -31,12 +31,11 @@ def register(
     *,
     given: bool = True,
     events: list[ScalingEvent] | None = None,
-    remember: bool = True,
     **wishes: Any,
 ) -> Counted:
     explicit = {"api"} if given else set()
     wanted = Wishes(given=explicit, **{"from_file": True, **wishes})
-    return settle(new, present, wanted, events={"api": events or []}, remember=remember)
+    return settle(new, present, wanted, events={"api": events or []})
 
 
 def count_of(counted: Counted) -> int:
@@ -134,9 +133,3 @@ def test_resubmitting_a_stored_job_keeps_the_recorded_file_count() -> None:
     result = register(job(19), running)
     assert file_count(result.job) is None
     assert count_of(register(job(19), scaled(result.job, 25))) == 25
-
-
-def test_an_old_log_gets_no_new_field() -> None:
-    assert file_count(register(job(6), scaled(job(6), 19), remember=False).job) is None
-    (group,) = job(6).task_groups or []
-    assert scaled_to(group, 9, remember=False).scaling == group.scaling

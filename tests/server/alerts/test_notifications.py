@@ -329,13 +329,3 @@ async def test_channels_and_silences_are_limited_and_go_away_with_their_namespac
                 await silence(world, subject, seconds, "red")
         await core.propose(NamespaceDelete(names=["red"]))
         assert len(world.state.rows(ALERT_CHANNELS)) == len(world.state.rows(ALERT_SILENCES)) == 0
-
-
-async def test_alerts_wait_for_the_upgrade_to_be_finalized(receiver):
-    async with running(log_formats=(1, 10)) as world:
-        await (await world.node()).heartbeat("down")
-        await asyncio.sleep(60)
-        assert alerts(world) == []
-        for attempt in (world.get(methods.LIST), Outbox(world, receiver).add_channel()):
-            with pytest.raises(InvalidRequestError, match="cluster finalize"):
-                await attempt

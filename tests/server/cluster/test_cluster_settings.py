@@ -139,12 +139,6 @@ async def test_losing_the_backup_password_takes_force():
         assert await delivered(world, node) == {}
 
 
-async def test_settings_wait_for_the_upgrade_to_be_finalized():
-    async with running(log_formats=(1, 10)) as world:
-        with pytest.raises(InvalidRequestError, match="cluster finalize"):
-            await change(world, set=ACME)
-
-
 async def test_a_request_that_unsets_too_many_names_is_rejected():
     async with running() as world:
         with pytest.raises(InvalidRequestError, match="up to 100"):

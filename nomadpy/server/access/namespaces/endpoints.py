@@ -9,20 +9,17 @@ import re
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import (
     EVERYONE,
-    SHARING_FORMAT,
-    TEAM_FORMAT,
     ClaimRules,
     Namespace,
     Team,
 )
 from nomadpy.models.envelope import Answer
-from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT, port_range
+from nomadpy.models.nodes.host_ports import port_range
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import namespaces
 from nomadpy.runtime.errors import ValidationError
@@ -36,7 +33,6 @@ MAX_DESCRIPTION = 256
 MAX_CLAIM_RULES = 1000
 MAX_SHARED_WITH = 1000
 _MIN_PROCESSES, _MAX_PROCESSES = 16, 2**22
-_HISTORY_FORMAT = 11
 _HOST_PATTERN = re.compile(r"[a-zA-Z0-9*._-]{0,252}[a-zA-Z0-9*]")
 _NAME = re.compile(r"^[a-zA-Z0-9-]{1,128}$")
 
@@ -83,18 +79,8 @@ class Namespaces:
             raise ValidationError(
                 f'Invalid namespace "{namespace.name}": {format_errors(problems)}'
             )
-        if namespace.has_claim_rules and self._core.log_format() < CLAIMS_FORMAT:
-            raise ValidationError(
-                needs_finalization(
-                    "port_config or host_name_config", CLAIMS_FORMAT, self._core.log_format()
-                )
-            )
         if not namespace.shared_with:
             namespace = msgspec.structs.replace(namespace, shared_with=None)
-        elif self._core.log_format() < SHARING_FORMAT:
-            raise ValidationError(
-                needs_finalization("shared_with", SHARING_FORMAT, self._core.log_format())
-            )
         namespace = msgspec.structs.replace(namespace, team=await self._team(namespace))
         namespace = msgspec.structs.replace(namespace, history_start=self._history_start(namespace))
         return await commit(
@@ -119,15 +105,11 @@ class Namespaces:
             await self._queries.consistent()
             stored = self._core.snapshot().namespace(namespace.name)
             return stored.team if stored else None
-        if namespace.team.enabled and self._core.log_format() < TEAM_FORMAT:
-            raise ValidationError(
-                needs_finalization("a team namespace", TEAM_FORMAT, self._core.log_format())
-            )
         return namespace.team if namespace.team.enabled else None
 
     def _history_start(self, namespace: Namespace) -> int | None:
         core = self._core
-        if namespace.history_start == 0 or core.log_format() < _HISTORY_FORMAT:
+        if namespace.history_start == 0:
             return None
         if (stored := core.snapshot().namespace(namespace.name)) is not None:
             return stored.history_start

@@ -10,12 +10,9 @@ from collections.abc import Callable
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
-from nomadpy.models.cluster.regions import REGIONS_FORMAT
 from nomadpy.models.envelope import Answer
-from nomadpy.models.quotas.formats import NEWER_LIMITS_FORMAT, for_log_format
 from nomadpy.models.quotas.limits import for_region, usage
 from nomadpy.models.quotas.quota import (
     QuotaLimit,
@@ -142,12 +139,7 @@ class Quotas:
             if stored := self._core.snapshot().quota(quota.name):
                 quota = _with_kept_limits(quota, stored, request.keep)
         settings = self._core.settings
-        others = settings.federated_regions if self._core.log_format() >= REGIONS_FORMAT else ()
-        problems = errors_of(quota, settings.region, others)
-        log_format = self._core.log_format()
-        if for_log_format(quota, log_format) != quota:
-            feature = "a limit on CSI volumes, external services or host names"
-            problems.append(needs_finalization(feature, NEWER_LIMITS_FORMAT, log_format))
+        problems = errors_of(quota, settings.region, settings.federated_regions)
         if problems:
             raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(problems)}')
         return await commit(

@@ -17,11 +17,8 @@ from nomadpy.backups.access import CHECK_TIMEOUT_S, REQUEST_TIMEOUT_S, check_sto
 from nomadpy.backups.keys import key_errors
 from nomadpy.backups.s3 import StorageError
 from nomadpy.fsm.commands import ClusterSettingsWrite
-from nomadpy.fsm.formats import require_format
 from nomadpy.models.cluster.backup_calls import BackupWrite, SignedRequest, StorageCheck, TaskResult
 from nomadpy.models.cluster.backups import (
-    POLICY_FORMAT,
-    ROTATION_FORMAT,
     BackupChange,
     BackupsEnabled,
     Storage,
@@ -67,10 +64,7 @@ class Enabling:
     async def enable(self, request: BackupWrite) -> Answer:
         """Store the policy, and request backups and tests. Only rotation.py changes the encryption keys."""
         change, state = request.change, self._core.snapshot()
-        require_format("a backup policy", POLICY_FORMAT, state.log_format())
         _validate(change)
-        if change.keys and change.keys.id:
-            require_format("a rotated backup key", ROTATION_FORMAT, state.log_format())
         previous = load_secrets(self._store, state) if policy_of(state).url else None
         if (storage := change.storage or (previous.storage if previous else None)) is None:
             raise InvalidRequestError(NOT_ENABLED)

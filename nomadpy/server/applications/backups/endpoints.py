@@ -47,7 +47,7 @@ from nomadpy.server.applications.backups.secrets import NOT_ENABLED, load_secret
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.cluster.operator_api.cluster_status import configured_backups
 from nomadpy.server.kernel.endpoint_base import Services, commit
-from nomadpy.server.kernel.leader.clock_watch import can_rewind, tables_ahead
+from nomadpy.server.kernel.leader.clock_watch import tables_ahead
 from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.storage.backup_policy import (
     are_keys_withheld,
@@ -268,11 +268,6 @@ class BackupEndpoints:
     async def _rewind(self) -> None:
         """A backup or test that is dated after the request would count as its result."""
         if tables := await tables_ahead(self._core, BACKUP_TABLES, 0):
-            if not can_rewind(self._core):
-                raise InvalidRequestError(
-                    "the last backup is dated in the future. Check the servers' clocks; if they are right, "
-                    "run `nomadpy cluster finalize`, which lets the cluster repair that date"
-                )
             await self._core.propose(ClockRewind(tables=tables))
 
     def _require_active(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
@@ -19,7 +18,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods.backups import AWAIT_FENCE
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import ConflictError, DeadlineError, NomadError, UnsupportedError
+from nomadpy.runtime.errors import ConflictError, DeadlineError, NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.applications.backups.secrets import Secrets, load_secrets
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
@@ -106,9 +105,7 @@ class BackupFence(Duty):
     async def wait_for_first_check(self) -> None:
         """Hosts that have just booted have no storage credentials, and no server hands those out before a leader has tried to check."""
         if not self._was_awaited:
-            # A leader with an earlier version does not check.
-            with contextlib.suppress(UnsupportedError):
-                await self._router.call(AWAIT_FENCE, calls.Write())
+            await self._router.call(AWAIT_FENCE, calls.Write())
             self._was_awaited = True
 
     async def _await_attempt(self, _: CallContext, _request: calls.Write) -> Answer:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from nomadpy.fsm.commands import BackupRecordsUpdate
 from nomadpy.models.cluster.backup_calls import TaskResult
-from nomadpy.models.cluster.backups import ROTATION_FORMAT, BackupItem, ClusterBackupPolicy
+from nomadpy.models.cluster.backups import BackupItem, ClusterBackupPolicy
 from nomadpy.models.images import ImageKey
 from nomadpy.runtime import logs
 from nomadpy.runtime.error_text import without_errno
@@ -248,6 +248,4 @@ class BackupKeeper(Duty):
             result = TaskResult(error=without_errno(error))
         if result.error:
             log.error("test restore failed", item=item.title, error=result.error)
-        if self._core.log_format() < ROTATION_FORMAT:
-            result = replace(result, only_opened=False)
         await self._record(item, test=restore_tests.after(policy, item.test, result, started_ns))

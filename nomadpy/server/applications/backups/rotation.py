@@ -5,9 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.backups.keys import key_errors
-from nomadpy.fsm.formats import require_format
 from nomadpy.models.cluster.backup_calls import KeysWrite
-from nomadpy.models.cluster.backups import ROTATION_FORMAT
 from nomadpy.models.cluster.settings import BACKUPS_FENCED
 from nomadpy.models.envelope import Answer
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
@@ -28,9 +26,7 @@ async def replace_keys(
     if error := next(key_errors(keys), ""):
         raise InvalidRequestError(error)
     load_secrets(store, state)
-    # A restore may start from a snapshot with an older format, but all of its servers are new.
     if not is_isolated(state):
-        require_format("a rotated backup key", ROTATION_FORMAT, state.log_format())
         await fence.check_servers()
     state = core.snapshot()
     now_ns = core.clock.now_ns()

@@ -5,17 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import AlertSilenceSet
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.calls.service_faults import ServiceFaultWrite
-from nomadpy.models.cluster.alerts import ALERTS_FORMAT, FAULT, SETTLE_S, AlertSilence
+from nomadpy.models.cluster.alerts import FAULT, SETTLE_S, AlertSilence
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.faults import (
-    EXTENDED_FAULTS_FORMAT,
     NODE_FAULTS_SETTING,
-    SERVICE_FAULTS_FORMAT,
-    TARGETED_FAULTS_FORMAT,
     NodeFault,
     StoredFault,
 )
@@ -121,17 +117,16 @@ class FaultEndpoints:
         """Expect a host to be away until its fault has ended, and its tasks have had time to start."""
         fault = request.fault
         check_duration(fault.duration)
-        if self._core.log_format() >= ALERTS_FORMAT:
-            key = _announcement_key(fault)
-            silence = AlertSilence(
-                id=key[1],
-                namespace=ALL_NAMESPACES,
-                subject=f"host/{fault.node}"[:MAX_TEXT],
-                kind=FAULT,
-                comment=f"Injected fault: {fault.fault}"[:MAX_TEXT],
-                end_time=self._core.clock.now_ns() + fault.duration + SETTLE_S * SECOND,
-            )
-            await self._core.propose(AlertSilenceSet(key=key, silence=silence))
+        key = _announcement_key(fault)
+        silence = AlertSilence(
+            id=key[1],
+            namespace=ALL_NAMESPACES,
+            subject=f"host/{fault.node}"[:MAX_TEXT],
+            kind=FAULT,
+            comment=f"Injected fault: {fault.fault}"[:MAX_TEXT],
+            end_time=self._core.clock.now_ns() + fault.duration + SETTLE_S * SECOND,
+        )
+        await self._core.propose(AlertSilenceSet(key=key, silence=silence))
         return done()
 
     async def _current_state(self) -> Snapshot:
@@ -143,16 +138,11 @@ class FaultEndpoints:
     def _new_fault(
         self, context: CallContext, request: ServiceFaultWrite, fault_id: str
     ) -> StoredFault:
-        require_format("a fault on a service", SERVICE_FAULTS_FORMAT, self._core.log_format())
         state, namespace = self._core.snapshot(), namespace_of(request)
         row = new_fault(state, namespace, request.spec, fault_id)
         for job_id in sorted(row.status.injected_jobs):
             name = denials.runs_rule_name(state.job(namespace, job_id))
             denials.reject_denied_runs(context.principal.rights, namespace, name)
-        if row.is_targeted:
-            require_format("this fault", TARGETED_FAULTS_FORMAT, self._core.log_format())
-        elif row.is_extended:
-            require_format("this fault", EXTENDED_FAULTS_FORMAT, self._core.log_format())
         return row
 
 

@@ -14,14 +14,13 @@ from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.network.requests import ServiceRequests
 from nomadpy.models.stacks.history import DEPLOYED
 from nomadpy.models.stacks.release import (
-    KNOWN_FAILURES_FORMAT,
     WATCH_S,
     Baseline,
     StackRelease,
     StoredRelease,
     TrafficBaseline,
 )
-from nomadpy.models.stacks.trial import TRIALS_FORMAT, Trial
+from nomadpy.models.stacks.trial import Trial
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.crashes import is_steady
 from nomadpy.server.applications.releases.judging import (
@@ -86,7 +85,7 @@ async def with_baseline(
     if release.rollback_to:
         # An earlier version lacks the pages that were added since.
         row = replace(row, baseline=replace(row.baseline, served_urls=()))
-    return row if services.core.log_format() >= TRIALS_FORMAT else _for_older_servers(row)
+    return row
 
 
 async def _measure(
@@ -103,7 +102,7 @@ async def _measure(
 
     async def traffic_and_trials() -> tuple[_Traffic, dict[str, Trial]]:
         traffic = await _traffic_before(services, jobs, previous)
-        if release.rollback_to or services.core.log_format() < TRIALS_FORMAT:
+        if release.rollback_to:
             return traffic, {}
         return traffic, await plan_trials(services, row, traffic.pages, traffic.busy_services)
 
@@ -132,7 +131,7 @@ async def _measure(
         steady_jobs=_steady_jobs(row, state),
     )
     failures = {(node.id, failure.name) for node, failure in node_failures(state)}
-    if failures and services.core.log_format() >= KNOWN_FAILURES_FORMAT:
+    if failures:
         baseline = replace(baseline, known_failures=tuple(sorted(failures)))
     urls = tuple(url for url, seen in statuses.items() if works(seen))
     if release.rollback_to:
@@ -192,14 +191,6 @@ def _with_overlapped_requests(row: StoredRelease, previous: StoredRelease) -> St
     }
     inherited = Baseline(traffic=traffic, served_urls=previous.baseline.served_urls)
     return _inherit(row, replace(previous, baseline=inherited))
-
-
-def _for_older_servers(row: StoredRelease) -> StoredRelease:
-    """Drop the fields that a server of an earlier log format would lose."""
-    traffic = {name: replace(entry, medians_ms={}) for name, entry in row.baseline.traffic.items()}
-    return replace(
-        row, baseline=replace(row.baseline, traffic=traffic, served_urls=(), steady_jobs=())
-    )
 
 
 def _steady_jobs(row: StoredRelease, state: Snapshot) -> tuple[str, ...]:

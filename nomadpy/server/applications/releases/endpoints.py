@@ -8,8 +8,6 @@ import functools
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import ReleaseWrite
-from nomadpy.fsm.formats import format_of, needs_finalization
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
@@ -19,7 +17,6 @@ from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import (
     MAX_JOBS,
     MAX_TEXT,
-    OVERLAP_FORMAT,
     Fallback,
     ReleaseOrigin,
     ReleaseResponse,
@@ -121,10 +118,6 @@ class Releases:
 
     async def submit(self, context: CallContext, request: ReleaseSubmit) -> Answer:
         """Admit all of a release's jobs, and then store it and start the first of them in one log entry."""
-        needed = format_of(ReleaseWrite)
-        present = self._core.log_format()
-        if present < needed:
-            raise UnsupportedError(needs_finalization("a release", needed, present), status=501)
         _check(request)
         if request.rollback_to and not _may_revert(context, request.options.namespace):
             raise UnsupportedError(
@@ -167,8 +160,7 @@ class Releases:
         if may_access("read") and may_access("write"):
             editor = RecordEditor(self._services, namespace, request.stack)
             row = numbered(row, editor.history, previous, state)
-            if core.log_format() >= OVERLAP_FORMAT:
-                row = with_overlapped(row, editor.history, previous, state)
+            row = with_overlapped(row, editor.history, previous, state)
             row = await self._with_admitted_fallbacks(context, row, state)
             row = await with_plain_volumes(self._services, row, state)
             record = None if request.dry_run else editor.write()

@@ -24,8 +24,6 @@ from nomadpy.state.engine.snapshot import Snapshot
 
 log = logs.get(__name__)
 
-PLAIN_VOLUMES_FORMAT = 15
-"""The log format that has `Fallback.plain_volumes`."""
 MAX_COPIES = 16
 """A volume is not inspected if it has more copies than this, on different nodes or for different instances."""
 _TIMEOUT_S = 2.0
@@ -36,8 +34,7 @@ async def with_plain_volumes(
 ) -> StoredRelease:
     """Record in a drafted release's fallback what the nodes see in its volumes. In doubt, a volume is left out."""
     # A release that repeats the previous one keeps the findings from before the new version started.
-    is_inspected = isinstance(row.fallback.plain_volumes, tuple)
-    if is_inspected or services.core.log_format() < PLAIN_VOLUMES_FORMAT:
+    if isinstance(row.fallback.plain_volumes, tuple):
         return row
     jobs = [staged.job for staged in row.staged.values()]
     databases = {

@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import ReleaseWrite
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.calls import JobScale
 from nomadpy.models.envelope import Answer
@@ -15,7 +14,6 @@ from nomadpy.models.stacks.calls import ReleaseScale
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import (
     MAX_JOBS,
-    SCALING_FORMAT,
     ReleaseResponse,
     ServiceRollout,
     StackRelease,
@@ -23,7 +21,7 @@ from nomadpy.models.stacks.release import (
 )
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import releases as methods
-from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.applications.releases.endpoints import origin_of
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.kernel.reads.job_secrets import SecretsView
@@ -44,9 +42,6 @@ class StackScaling:
     async def scale(self, context: CallContext, request: ReleaseScale) -> Answer:
         """Check every change, apply them, and store a release that follows them."""
         core = self._core
-        if (present := core.log_format()) < SCALING_FORMAT:
-            text = needs_finalization("scaling as a release", SCALING_FORMAT, present)
-            raise UnsupportedError(text, status=501)
         digests = await self._checked_digests(context, request)
         request_id = request.options.request_id
         steps: dict[str, ServiceRollout] = {}

@@ -8,13 +8,11 @@ from cryptography import x509
 
 from nomadpy.config.integrations import cluster_settings as rules
 from nomadpy.fsm.commands import ClusterSettingsWrite
-from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.models import calls
 from nomadpy.models.cluster.settings import (
     APPLIED_ATTRIBUTE,
     LOCAL,
     RESTORE_HOLD,
-    SETTINGS_FORMAT,
     ClientSettings,
     ClientSettingsRequest,
     ClusterSettings,
@@ -22,7 +20,6 @@ from nomadpy.models.cluster.settings import (
     SettingsWrite,
 )
 from nomadpy.models.envelope import Answer
-from nomadpy.models.network.perimeter import PERIMETER_FORMAT
 from nomadpy.models.nodes.volume_backup import RESTIC_ATTRIBUTE
 from nomadpy.pki.pem import plain_pem
 from nomadpy.rpc.dispatch import CallContext
@@ -72,7 +69,6 @@ class SettingsEndpoints:
     async def update(self, _: CallContext, request: SettingsWrite) -> Answer:
         """Apply a whole change or none of it."""
         change, snapshot = request.change, self._core.snapshot()
-        require_format("a cluster-wide setting", SETTINGS_FORMAT, snapshot.log_format())
         if len(change.unset) > _MAX_UNSET:
             raise InvalidRequestError(f"a request can unset up to {_MAX_UNSET} settings")
         stored = sorted(row.name for row in values(snapshot.rows(CLUSTER_SETTINGS)))
@@ -80,14 +76,6 @@ class SettingsEndpoints:
         kept = [name for name in stored if name not in deleted]
         if error := next(_errors(change, kept), ""):
             raise InvalidRequestError(error)
-        for name in change.set:
-            if (
-                name.startswith(("network.", rules.CA_PEM))
-                and snapshot.log_format() < PERIMETER_FORMAT
-            ):
-                raise InvalidRequestError(
-                    needs_finalization(name, PERIMETER_FORMAT, snapshot.log_format())
-                )
         if not change.force:
             self._protect_backups(snapshot, dict.fromkeys(deleted, "") | change.set)
         rows = [self._store.row(name, value) for name, value in change.set.items()]

@@ -7,9 +7,8 @@ import re
 import msgspec
 
 from nomadpy.fsm.commands import ClusterSettingsWrite
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
-from nomadpy.models.access.grant import GRANTS_FORMAT, Grant, NodeGrants, access_error
+from nomadpy.models.access.grant import Grant, NodeGrants, access_error
 from nomadpy.models.cluster.settings import ClientSettingsRequest, StoredSetting
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.preview import is_preview
@@ -69,7 +68,6 @@ class GrantEndpoints:
     async def grant(self, context: CallContext, request: calls.Write) -> Answer:
         """Store a grant. The stack does not have to exist yet."""
         state, grant = self._core.snapshot(), self._parse(context, request)
-        require_format("a grant", GRANTS_FORMAT, state.log_format())
         if not re.fullmatch(r"\w[\w.-]{0,127}", grant.stack) or is_preview(grant.stack):
             raise InvalidRequestError(
                 f"cannot grant to {grant.stack[:128]!r}: name one stack that is not a preview"

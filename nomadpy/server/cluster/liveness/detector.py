@@ -31,7 +31,6 @@ from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.reads.query import check_uuid
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
 from nomadpy.server.workloads.evaluations import new_evaluations
-from nomadpy.state.tables.withholding import SINCE_FORMAT
 
 log = logs.get(__name__)
 
@@ -78,7 +77,6 @@ class FailureDetector(Duty):
 
     async def run(self) -> None:
         """Record changes in suspicion until canceled."""
-        core = self._core
         async with asyncio.TaskGroup() as group:
             polls = OneForEach(group, self._poll, name="node-silence")
             while True:
@@ -86,8 +84,7 @@ class FailureDetector(Duty):
                 if self._in_doubt:
                     polls.start(self._other_servers())
                 await asyncio.sleep(self._round_s())
-                if core.snapshot().log_format() >= SINCE_FORMAT:
-                    await self._record()
+                await self._record()
                 self._end_failover_grace()
 
     def _other_servers(self) -> list[str]:

@@ -7,7 +7,6 @@ from typing import Any, Protocol
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import (
     SCHEDULER_ALGORITHMS,
@@ -20,7 +19,6 @@ from nomadpy.models.cluster.operator import (
     ServerEndpoints,
 )
 from nomadpy.models.envelope import Answer
-from nomadpy.models.nodes.outside_load import LOAD_FORMAT
 from nomadpy.models.quotas import usage
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import operator, servers, status
@@ -208,8 +206,6 @@ class Operators:
             config = msgspec.structs.replace(config, scheduler_algorithm="binpack")
         if config.scheduler_algorithm not in SCHEDULER_ALGORITHMS:
             raise InvalidRequestError(f"invalid scheduler algorithm: {config.scheduler_algorithm}")
-        if config.ignore_outside_load:
-            require_format("ignoring outside load", LOAD_FORMAT, self._core.log_format())
         applied = await self._core.propose(
             commands.SchedulerConfigSet(config=config, cas=request.cas),
             request_id=request.options.request_id,

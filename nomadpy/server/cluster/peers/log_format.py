@@ -4,6 +4,8 @@ Servers of several versions can form one cluster. As long as the log keeps its f
 downgraded, and requests that need a newer format are rejected. The leader finalizes the upgrade when an operator requests
 it, or once every server has run the new version for `auto_finalize_after`, so that a forgotten command does not leave the
 cluster permanently without new features. From then on, servers that do not support the new format cannot join.
+
+Data from before the previous release is migrated at once, because no such version can share a cluster with this one.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from __future__ import annotations
 import asyncio
 
 from nomadpy.fsm.commands import LogFormatSet
+from nomadpy.fsm.formats import too_old_to_upgrade
 from nomadpy.models.calls import ServerHello
 from nomadpy.models.cluster.cluster_status import UpgradeStatus
 from nomadpy.models.gotime import from_ns
@@ -27,6 +30,7 @@ log = logs.get(__name__)
 
 WATCH_INTERVAL_S = 0.5
 RETRY_S = 30.0
+MIGRATION_RETRY_S = 2.0
 
 
 class LogFormats:
@@ -46,12 +50,14 @@ class LogFormats:
         members.upgraded_since_ns = lambda: self._timer.since_ns
 
     def common(self) -> int:
-        """Return the newest format that every server supports. A server that has not reported may support only the first."""
-        hellos = [hello for _peer, hello in self._peers()]
-        if None in hellos and self._core.snapshot().cluster_metadata() is None:
-            self._created_without_peer = True
-        local_format = self._core.settings.log_formats[1]
-        return min([local_format, *(1 if hello is None else hello.formats[1] for hello in hellos)])
+        """Return the newest format that every server supports. A server that has not reported may run the previous release."""
+        core, hellos = self._core, [hello for _peer, hello in self._peers()]
+        oldest, newest = core.oldest_format, core.settings.log_formats[1]
+        common = min([newest, *(oldest if hello is None else hello.formats[1] for hello in hellos)])
+        if core.snapshot().cluster_metadata() is not None:
+            return common
+        self._created_without_peer |= None in hellos
+        return max(common, oldest)
 
     def too_old(self, hello: ServerHello) -> str:
         """Return why a server cannot participate, or "" if it can."""
@@ -111,7 +117,7 @@ class LogFormats:
         if status.state != "pending" or core.clock.monotonic() < self._retry_at_s:
             return False
         # A cluster that was created before every server had reported has no version to go back to.
-        is_new = self._created_without_peer and status.log_format == 1
+        is_new = self._created_without_peer and status.log_format == core.oldest_format
         if not is_new and not self._has_waited():
             return False
         try:
@@ -133,7 +139,12 @@ class LogFormats:
             before = core.log_format()
             if self.status().state == "finalized":
                 return before, before
-            await self._require_reachable_peers()
+            # A server that is down may be in the middle of a downgrade.
+            if unreachable := await self._greet_peers():
+                raise ConflictError(
+                    f"cannot finalize: these servers are unreachable: {', '.join(unreachable)}. Start them, or "
+                    "replace them with `nomadpy cluster replace`"
+                )
             status = self.status()
             if status.waiting_for:
                 raise ConflictError(
@@ -142,15 +153,50 @@ class LogFormats:
                 )
             target = status.target_log_format
             if target > before:
-                # Before the entry exists, so that a server that was just downgraded does not receive it.
-                core.raft.require_format(target)
-                self._proposed = max(self._proposed, target)
-                await core.propose(LogFormatSet(version=target))
+                await self._raise(target)
                 log.info("upgrade finalized", log_format=target, previous_log_format=before)
             return before, target
 
-    async def _require_reachable_peers(self) -> None:
-        """Query every peer's version now: a server that is down may be in the middle of a downgrade."""
+    async def migrate(self) -> None:
+        """On a new leader: raise an older release's log to the oldest format in which it can lead, for as long as it takes."""
+        core = self._core
+        while (before := core.log_format()) < core.oldest_format:
+            try:
+                unreachable = await self._greet_peers()
+                if older := [
+                    p
+                    for p, hello in self._peers()
+                    if hello and hello.formats[1] < core.oldest_format
+                ]:
+                    await self._refuse_to_lead(older, unreachable)
+                else:
+                    await self._raise(core.oldest_format)
+                    log.info(
+                        "data migrated", log_format=core.oldest_format, previous_log_format=before
+                    )
+                    return
+            except NomadError as error:
+                log.warning("failed to migrate the data", error=error.message)
+            await asyncio.sleep(MIGRATION_RETRY_S)
+
+    async def _refuse_to_lead(self, older: list[PeerSpec], unreachable: list[str]) -> None:
+        """Leave the cluster to its own version, so that it keeps working and this server can be downgraded."""
+        names = ", ".join(sorted(peer.name for peer in older))
+        log.error(
+            "this server cannot lead",
+            reason=too_old_to_upgrade(f"these servers are too old: {names}"),
+        )
+        if successor := next((peer for peer in older if peer.name not in unreachable), None):
+            await self._core.raft.transfer_leadership(successor.id)
+
+    async def _raise(self, target: int) -> None:
+        # Before the entry exists, so that a server that was just downgraded does not receive it.
+        self._core.raft.require_format(target)
+        self._proposed = max(self._proposed, target)
+        await self._core.propose(LogFormatSet(version=target))
+
+    async def _greet_peers(self) -> list[str]:
+        """Query every peer's version now, and return the names of those that do not respond."""
         unreachable: list[str] = []
 
         async def greet(peer: PeerSpec) -> None:
@@ -162,11 +208,7 @@ class LogFormats:
         async with asyncio.TaskGroup() as group:
             for peer, _hello in self._peers():
                 group.create_task(greet(peer), name="finalize-hello")
-        if unreachable:
-            raise ConflictError(
-                f"cannot finalize: these servers are unreachable: {', '.join(sorted(unreachable))}. Start them, or "
-                "replace them with `nomadpy cluster replace`"
-            )
+        return sorted(unreachable)
 
     def _peers(self) -> list[tuple[PeerSpec, ServerHello | None]]:
         """Return the other servers of the Raft configuration, each with its last report."""

@@ -22,7 +22,6 @@ from collections.abc import Callable, Generator
 import msgspec
 
 from nomadpy.fsm.commands import Checkpoint
-from nomadpy.fsm.formats import format_of
 from nomadpy.models.calls import StateSums
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
@@ -123,7 +122,7 @@ class StateCheck:
             await next_tick(LOOK_S)
             self.compare()
             due = interval_s and core.clock.monotonic() - self._checkpoint_at >= interval_s
-            if due and core.raft.is_leader and core.log_format() >= format_of(Checkpoint):
+            if due and core.raft.is_leader:
                 self._checkpoint_at = core.clock.monotonic()
                 try:
                     await core.propose(Checkpoint())

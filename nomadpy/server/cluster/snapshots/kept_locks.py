@@ -9,7 +9,6 @@ from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.kv import sessions
-from nomadpy.state.tables.restored_locks import SINCE_FORMAT
 
 MAX_LISTED = 20
 Lock = tuple[str, str, str]
@@ -18,7 +17,7 @@ Lock = tuple[str, str, str]
 
 def warning(before: Snapshot, after: Snapshot) -> str:
     """Return the warning for a restore that turned `before` into `after`, or ""."""
-    kept = _locked(before) & _locked(after) if before.log_format() >= SINCE_FORMAT else set()
+    kept = _locked(before) & _locked(after)
     return "\n".join([*_kept_lines(sorted(kept)), *_database_lines(after, kept)])
 
 

@@ -10,9 +10,8 @@ from pathlib import Path
 
 from nomadpy.backups.encryption import BackupKeys, recipient_of
 from nomadpy.fsm.commands import ClusterSettingsWrite
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
-from nomadpy.models.cluster.settings import SETTINGS_FORMAT, StoredSetting
+from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.snapshot_keys import (
     ENCRYPTED_FORMAT,
     SnapshotKeyStatus,
@@ -115,7 +114,6 @@ class SnapshotKeys:
     async def keep(self, _: CallContext, request: SnapshotKeysWrite) -> Answer:
         """Put the keys before the stored ones."""
         state, added = self._core.snapshot(), request.added.keys
-        require_format("a snapshot key", SETTINGS_FORMAT, state.log_format())
         if not 1 <= len(added) <= MAX_KEYS:
             raise InvalidRequestError(f"specify from 1 to {MAX_KEYS} snapshot keys")
         try:

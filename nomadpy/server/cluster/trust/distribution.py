@@ -34,7 +34,7 @@ from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.schema import TRUST
-from nomadpy.state.tables.trust import SINCE_FORMAT, bundle_of, merged, trust_state
+from nomadpy.state.tables.trust import bundle_of, merged, trust_state
 
 log = logs.get(__name__)
 
@@ -191,9 +191,6 @@ class TrustDistribution:
         while True:
             await self._has_pending.wait()
             await asyncio.sleep(BATCH_DELAY_S)
-            if self._core.snapshot().log_format() < SINCE_FORMAT:
-                await asyncio.sleep(CHECK_S / 4)
-                continue
             batch = list(itertools.islice(self._pending.values(), BATCH))
             try:
                 await self._router.call(

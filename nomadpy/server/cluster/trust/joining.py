@@ -11,7 +11,6 @@ import hmac
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster import joining
@@ -269,10 +268,7 @@ class Joining:
             "key": record.key,
             "via": via,
         }
-        has_history = self._core.log_format() >= joining.POOL_TOKENS_FORMAT
-        use = commands.JoinTokenUse(
-            id=token.id, role=role, machine=record.key, record=record if has_history else None
-        )
+        use = commands.JoinTokenUse(id=token.id, role=role, machine=record.key, record=record)
         try:
             if token.node_pool and record.node_pool != token.node_pool:
                 raise PermissionDeniedError(
@@ -356,7 +352,6 @@ _NONE = (
 
 
 def _check_pool_token(snapshot: Snapshot, body: joining.JoinTokenRequest) -> None:
-    require_format("a token for a node pool", joining.POOL_TOKENS_FORMAT, snapshot.log_format())
     if body.role != "client":
         raise InvalidRequestError("a token for a node pool cannot add servers")
     if body.node_pool == ALL_POOL:

@@ -58,7 +58,6 @@ class Revocations:
         core, request = self._core, write.request
         if sum(map(bool, (request.node, request.certificate, request.serial))) != 1:
             raise InvalidRequestError("specify exactly one of Node, Certificate and Serial")
-        core.require_format(commands.CertificatesRevoke)
         await self._queries.consistent()
         snapshot = core.snapshot()
         agents = agents_of(snapshot, servers_of(self._members))

@@ -13,7 +13,6 @@ from nomadpy.acl.compiled import service_place
 from nomadpy.acl.principal import Principal
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import (
-    CATALOG_FORMAT,
     CLUSTER_SERVICES,
     SERF_HEALTH,
 )
@@ -119,7 +118,7 @@ class CatalogReads:
         matches = filter_expression.parse(options.filter, "Checks") if options.filter else None
         name = request.id.lower()
         by_name = route.scope == "service" and name not in CLUSTER_SERVICES
-        if by_name and self._core.log_format() >= CATALOG_FORMAT:
+        if by_name:
             result = await self._wait_for_service(options, namespace, name)
         else:
             result = await self._wait_for(

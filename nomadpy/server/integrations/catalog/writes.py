@@ -8,11 +8,9 @@ from nomadpy.acl.compiled import service_place
 from nomadpy.acl.missing_permission import service_refusal
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import (
     ALL_TENANTS,
-    CATALOG_FORMAT,
     CLUSTER_SERVICES,
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE,
@@ -165,9 +163,6 @@ class CatalogWrites:
 
     async def _begin(self, request: calls.CatalogWrite) -> str:
         """Return the namespace, once the state is current: handlers decide by it, and may answer without a write."""
-        if (current := self._core.log_format()) < CATALOG_FORMAT:
-            feature = "registration through Consul's API"
-            raise InvalidRequestError(needs_finalization(feature, CATALOG_FORMAT, current))
         await self._queries.consistent()
         return namespace_of(request)
 

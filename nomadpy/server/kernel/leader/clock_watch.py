@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from nomadpy.fsm.commands import ClockRewind
-from nomadpy.fsm.formats import format_of
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.clock_jumps import is_future, sleep_unless_jump, wall_offset_ns
@@ -26,11 +25,6 @@ SCAN_S = 600.0
 TOKEN_WAIT_S = 3600.0
 """This clock may be the wrong one, and a token that it moves back would expire as soon as it is corrected."""
 _TOKEN_TABLES = (schema.ACL_TOKENS, schema.JOIN_TOKENS)
-
-
-def can_rewind(core: Core) -> bool:
-    """Whether the log format allows the repair."""
-    return core.log_format() >= format_of(ClockRewind)
 
 
 async def tables_ahead(
@@ -83,11 +77,7 @@ class ClockWatch(Duty):
         """A clock that is earlier than the cluster's creation is the wrong one."""
         core = self._core
         cluster = core.snapshot().cluster_metadata()
-        return (
-            cluster is not None
-            and can_rewind(core)
-            and not is_future(cluster.create_time, core.clock.now_ns())
-        )
+        return cluster is not None and not is_future(cluster.create_time, core.clock.now_ns())
 
     @counted
     async def _repair(self, *, with_tokens: bool) -> bool:

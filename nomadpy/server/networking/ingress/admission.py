@@ -18,7 +18,7 @@ from nomadpy.models.network.ingress import (
     UNVERIFIED_BACKEND_TAG,
     Route,
 )
-from nomadpy.models.network.middleware import DEFINITIONS, MIDDLEWARE_FORMAT, plain_name
+from nomadpy.models.network.middleware import DEFINITIONS, plain_name
 from nomadpy.models.network.overlay import NAT_ATTRIBUTE, TUNNELED_PORTS_ATTRIBUTE
 from nomadpy.models.network.perimeter import dynamic_labels
 from nomadpy.models.nodes.host_ports import host_names
@@ -267,8 +267,7 @@ class RouteRule(AdmissionRule):
 
     def translate(self, job: Job, submission: Submission) -> tuple[Job, list[str]]:
         """See AdmissionRule."""
-        has_middleware = submission.log_format >= MIDDLEWARE_FORMAT
-        dialects = submission.settings.ingress_tags if has_middleware else ()
+        dialects = submission.settings.ingress_tags
         return with_translated_tags(
             submission.snapshot, job, submission.namespace, dialects, submission.may_read
         )

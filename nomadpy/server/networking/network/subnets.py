@@ -8,14 +8,12 @@ import re
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.overlay import (
     BACKEND_ATTRIBUTE,
     NOT_JOINED,
     PROBLEM_ATTRIBUTE,
-    SINCE_FORMAT,
     ClusterNetwork,
     Endpoint,
     NetworkNode,
@@ -76,7 +74,7 @@ class NodeSubnets:
 
     async def configure(self, _: CallContext, request: calls.ClusterNetworkWrite) -> Answer:
         """Store the settings."""
-        snapshot, config = self._finalized(), request.config
+        snapshot, config = self._core.snapshot(), request.config
         before = node_subnets.cluster_network(snapshot)
         if config.enabled and (not before.enabled or _ranges(config) != _ranges(before)):
             _check_node_addresses(snapshot, config)
@@ -85,13 +83,12 @@ class NodeSubnets:
 
     async def release(self, _: CallContext, request: calls.SubnetReleaseWrite) -> Answer:
         """Allow the subnets of removed nodes to be reassigned."""
-        self._finalized()
         command = commands.SubnetRelease(subnets=request.subnets)
         return await commit(self._core, command, request.options)
 
     async def claim(self, _: CallContext, request: calls.SubnetClaimRequest) -> calls.IndexReply:
         """Assign a subnet, or store a new endpoint. The node learns the result from `changes`, like all others."""
-        snapshot = self._finalized()
+        snapshot = self._core.snapshot()
         known_node(snapshot, request.node_id, request.secret_id)
         _check_endpoint(request.endpoint)
         if request.can_wait:
@@ -119,11 +116,6 @@ class NodeSubnets:
 
         result = await self._queries.find(request.options, _WATCHED, read)
         return changes_since(result.value, request.options.min_index)
-
-    def _finalized(self) -> Snapshot:
-        snapshot = self._core.snapshot()
-        require_format("the cluster network", SINCE_FORMAT, snapshot.log_format())
-        return snapshot
 
 
 def changes_since(snapshot: Snapshot, known: int) -> calls.NetworkChanges:

@@ -8,11 +8,9 @@ import re
 import msgspec
 
 from nomadpy.fsm.commands import WebCertificatesWrite
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.certificates import (
-    CERTIFICATES_FORMAT,
     Bundle,
     Bundles,
     BundlesRequest,
@@ -85,7 +83,6 @@ class WebCertificates:
     async def upload(self, _: CallContext, request: CertificateWrite) -> Answer:
         """Create or replace an uploaded certificate."""
         upload, core = request.upload, self._core
-        require_format("an ingress certificate", CERTIFICATES_FORMAT, core.log_format())
         if not _NAME.fullmatch(upload.name) or upload.name in ("acme", "cluster"):
             raise InvalidRequestError(
                 'a certificate\'s name must be 1 to 128 letters, digits, dots, hyphens or underscores, other than "acme" and "cluster"'

@@ -12,7 +12,6 @@ import msgspec
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.fsm.commands import WebCertificatesWrite
 from nomadpy.models.network.certificates import (
-    CERTIFICATES_FORMAT,
     CertificateKey,
     StoredCertificate,
     WantedCertificate,
@@ -121,8 +120,6 @@ class CertificateManager(Duty):
     async def _round(self, tasks: asyncio.TaskGroup) -> float | None:
         """Take the next step, and return how long to wait for a change. A write triggers the next round."""
         snapshot, now_ns = self._core.snapshot(), self._core.clock.now_ns()
-        if snapshot.log_format() < CERTIFICATES_FORMAT:
-            return None
         stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
         planned = plan(stored, self._desired(snapshot), issuers, now_ns, self._advised_ns)

@@ -108,7 +108,7 @@ class MultiregionWrites:
             namespace=request.options.namespace,
             rules=core.extensions.admission_rules,
         ).job
-        job = with_preserved_fields(job, copy, snapshot, remember=True).job
+        job = with_preserved_fields(job, copy, snapshot).job
         present = snapshot.job(job.namespace, job.id)
         block = (present and present.multiregion) or Multiregion()
         if block.rollout is None or block.rollout.id != request.options.request_id:

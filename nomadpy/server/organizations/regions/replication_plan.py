@@ -12,10 +12,7 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands import Replicate
-from nomadpy.models.access.namespace import TEAM_FORMAT, NamespaceCapabilities
 from nomadpy.models.cluster.regions import RowKey, Shared, SharedRows
-from nomadpy.models.nodes.host_ports import CLAIMS_FORMAT
-from nomadpy.models.quotas.formats import for_log_format
 from nomadpy.models.quotas.limits import for_region
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
@@ -58,16 +55,7 @@ def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Dif
             (difference.kept if kept else difference.drop).append(key)
     for key, row in desired.items():
         if key[0] == "quotas":
-            row = for_log_format(for_region(row, region), snapshot.log_format())
-        elif key[0] == "namespaces" and snapshot.log_format() < CLAIMS_FORMAT:
-            # Older servers would drop these fields. They are copied once this region is upgraded.
-            row = msgspec.structs.replace(
-                row, port_configuration=None, host_name_configuration=None
-            )
-        if key[0] == "namespaces" and row.team and snapshot.log_format() < TEAM_FORMAT:
-            # This region cannot enforce a team's rules yet, so the namespace accepts no jobs here.
-            closed = NamespaceCapabilities(enabled_task_drivers=["none-until-upgraded"])
-            row = msgspec.structs.replace(row, team=None, capabilities=closed)
+            row = for_region(row, region)
         present = row_at(snapshot, key)
         if present is None and key[0] == "acl_tokens" and 0 < row.expires_ns <= now_ns:
             # This region may have collected it before the authoritative one does.

@@ -14,7 +14,6 @@ from collections.abc import Iterator, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.fsm import formats
 from nomadpy.fsm.commands import RecommendationDelete, RecommendationUpsert, UsageRecord
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.autoscaling.recommendation import Target, Usage
@@ -74,7 +73,7 @@ class Recommender(Duty):
             await asyncio.sleep(self._settings.sample_interval_s)
             keys = self._core.snapshot().rows(JOBS).members("sized", True)
             self._histories = {key: self._histories[key] for key in keys if key in self._histories}
-            if keys and self._core.log_format() >= formats.format_of(UsageRecord):
+            if keys:
                 waiting = iter(keys)
                 async with asyncio.TaskGroup() as tasks:
                     for number in range(JOBS_AT_ONCE):

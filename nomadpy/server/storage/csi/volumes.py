@@ -13,13 +13,11 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import CSIVolumeDelete, CSIVolumeSet
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.capability import Message
 from nomadpy.models.csi.plugin import has_controller_job
 from nomadpy.models.csi.volume import (
-    NODE_ONLY_FORMAT,
     REDACTED,
     Credentials,
     CSIVolume,
@@ -127,7 +125,6 @@ class CSIVolumes:
             await appears(self._core, CSI_ATTACHMENTS.name, is_settled, timeout_s=RELEASE_WAIT_S)
 
     async def _write(self, request: calls.CSIVolumeWrite, *, registering: bool) -> Answer:
-        self._core.require_format(CSIVolumeSet)
         if not 1 <= len(request.payload) <= rules.MAX_PER_REQUEST:
             raise InvalidRequestError(
                 f"missing volume definition: the body needs 1 to {rules.MAX_PER_REQUEST} Volumes"
@@ -171,7 +168,8 @@ class CSIVolumes:
             volume = replace(volume, plugin_namespace=plugin.namespace)
             if registering:
                 volume = replace(volume, external_id=_with_external_id(requested).external_id)
-                volume = replace(volume, node_only=_is_node_only(snapshot, volume))
+                has_controller = has_controller_job(snapshot.csi_plugin_jobs(), plugin_of(volume))
+                volume = replace(volume, node_only=not has_controller)
                 check_unique(snapshot, volume)
                 await self._validate(volume, credentials)
             else:
@@ -281,19 +279,6 @@ class CSIVolumes:
             capacity=reply.capacity_bytes or volume.requested_capacity_min,
             expand_on_node=volume.expand_on_node or reply.node_expansion_required,
         )
-
-
-def _is_node_only(snapshot: Snapshot, volume: StoredVolume) -> bool:
-    """Raises InvalidRequestError if the answer matters and the log format cannot record it."""
-    plugin, log_format = plugin_of(volume), snapshot.log_format()
-    if has_controller_job(snapshot.csi_plugin_jobs(), plugin):
-        return False
-    if log_format >= NODE_ONLY_FORMAT:
-        return True
-    if views.needs_controller(volume, views.plugin_view(snapshot, plugin)):
-        feature = f'using plugin "{plugin.id}" without its controller'
-        raise InvalidRequestError(needs_finalization(feature, NODE_ONLY_FORMAT, log_format))
-    return False
 
 
 def _with_external_id(requested: CSIVolume) -> CSIVolume:

@@ -15,7 +15,6 @@ from functools import partial
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest
 from nomadpy.models.envelope import Answer
@@ -29,8 +28,7 @@ from nomadpy.models.nodes.host_volume import (
     TaskGroupHostVolumeClaim,
     size_of,
 )
-from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
-from nomadpy.models.nodes.volume_replica import FAILOVER_COST, REPLICA_FORMAT
+from nomadpy.models.nodes.volume_replica import FAILOVER_COST
 from nomadpy.models.nodes.volume_usage import enforcement, used_bytes
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.authorization import require
@@ -190,7 +188,7 @@ class HostVolumes:
         return await self._provision(
             context,
             request,
-            partial(create_on_node, self._router, log_format=self._core.log_format()),
+            partial(create_on_node, self._router),
             registering=False,
         )
 
@@ -287,10 +285,6 @@ class HostVolumes:
         policy = volume.replication
         if policy is None or (before and before.replication == policy):
             policy = None
-        elif (log_format := self._core.log_format()) < REPLICA_FORMAT:
-            reason = needs_finalization("replication", REPLICA_FORMAT, log_format)
-            warning = f"{warning}\nthe replication settings were not saved: {reason}".strip()
-            volume, policy = msgspec.structs.replace(volume, replication=None), None
         else:
             check_replication(volume, policy)
             if policy.failover_max_age:
@@ -328,7 +322,7 @@ class HostVolumes:
             calls.ClientHostVolumeRegisterRequest(
                 id=volume.id,
                 name=volume.name,
-                may_share_name=self._core.log_format() >= SHARED_NAMES_FORMAT,
+                may_share_name=True,
                 node_id=volume.node_id,
                 host_path=volume.host_path,
                 namespace=volume.namespace,
@@ -435,16 +429,14 @@ class HostVolumes:
         return written(HostVolumeWritten(volume=volume, warnings=warning, index=index), index)
 
 
-async def create_on_node(
-    router: Router, volume: HostVolume, arrival_time: int = 0, *, log_format: int = 0
-) -> HostVolume:
+async def create_on_node(router: Router, volume: HostVolume, arrival_time: int = 0) -> HostVolume:
     """Create or update a volume on its node, and return it with its path and size."""
     reply: calls.ClientHostVolumeCreateReply = await router.call(
         client.CREATE_VOLUME,
         calls.ClientHostVolumeCreateRequest(
             id=volume.id,
             name=volume.name,
-            may_share_name=log_format >= SHARED_NAMES_FORMAT,
+            may_share_name=True,
             node_id=volume.node_id,
             plugin_id=volume.plugin_id,
             namespace=volume.namespace,

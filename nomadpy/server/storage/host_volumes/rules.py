@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from nomadpy.fsm.formats import needs_finalization, require_format
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.nodes.host_volume import (
@@ -20,9 +19,9 @@ from nomadpy.models.nodes.node import (
     Node,
     is_disposable,
 )
-from nomadpy.models.nodes.volume_backup import BACKUP_FORMAT, MAX_KEEP, RESTIC_ATTRIBUTE
-from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT, can_share_name, find_volume
-from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, RSYNC_ATTRIBUTE, ReplicationPolicy
+from nomadpy.models.nodes.volume_backup import MAX_KEEP, RESTIC_ATTRIBUTE
+from nomadpy.models.nodes.volume_names import can_share_name, find_volume
+from nomadpy.models.nodes.volume_replica import RSYNC_ATTRIBUTE, ReplicationPolicy
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
@@ -141,7 +140,6 @@ def check_backup_policy(snapshot: Snapshot, volume: HostVolume, before: HostVolu
     policy = volume.backup
     if policy is None:
         return
-    require_format("a backup block", BACKUP_FORMAT, snapshot.log_format())
     problems = []
     if problem := cron.error_of(policy.schedule):
         problems.append(f"schedule: {problem}")
@@ -167,10 +165,8 @@ def check_replication(volume: HostVolume, policy: ReplicationPolicy) -> None:
         )
 
 
-def replica_problem(snapshot: Snapshot, node: Node | None) -> str:
+def replica_problem(node: Node | None) -> str:
     """Return why a node cannot send or store replicas, or ""."""
-    if (current := snapshot.log_format()) < REPLICA_FORMAT:
-        return needs_finalization("copying a volume between nodes", REPLICA_FORMAT, current)
     if node is None or RSYNC_ATTRIBUTE not in (node.attributes or {}):
         return "it needs rsync, and a current agent that runs as root"
     return ""
@@ -292,7 +288,7 @@ def can_copy_directly(snapshot: Snapshot, volume_id: str, source_id: str, target
         source is not None
         and source.status == "ready"
         and any(offered.id == volume_id for offered in (source.host_volumes or {}).values())
-        and not (replica_problem(snapshot, source) or replica_problem(snapshot, target))
+        and not (replica_problem(source) or replica_problem(target))
     )
 
 
@@ -304,7 +300,7 @@ def name_conflict(snapshot: Snapshot, volume: HostVolume, node: Node) -> str:
         for other in others
         if other.name == volume.name and other.namespace != volume.namespace
     ]
-    if namesakes and (problem := _sharing_problem(snapshot, volume, node, namesakes)):
+    if namesakes and (problem := _sharing_problem(volume, node, namesakes)):
         return f'it already has a host volume "{volume.name}" in another namespace, and {problem}'
     existing = find_volume(node.host_volumes, volume.namespace, volume.name)
     if existing is not None and existing.id not in (volume.id, *(other.id for other in namesakes)):
@@ -321,11 +317,7 @@ def name_conflict(snapshot: Snapshot, volume: HostVolume, node: Node) -> str:
     return ""
 
 
-def _sharing_problem(
-    snapshot: Snapshot, volume: HostVolume, node: Node, namesakes: list[HostVolume]
-) -> str:
-    if snapshot.log_format() < SHARED_NAMES_FORMAT:
-        return needs_finalization("sharing a name", SHARED_NAMES_FORMAT, snapshot.log_format())
+def _sharing_problem(volume: HostVolume, node: Node, namesakes: list[HostVolume]) -> str:
     if SHARED_VOLUME_NAMES not in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(","):
         return "must be upgraded to keep them apart"
     if not all(can_share_name(volume.plugin_id, other.plugin_id) for other in namesakes):

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from nomadpy.fsm.commands import ImagePush, ImageUpdate
 from nomadpy.models.calls.images import ImageFetchRequest
-from nomadpy.models.image_pins import PINS_FORMAT
 from nomadpy.models.images import Blob, Image, ImageManifest
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import Node
@@ -86,8 +85,7 @@ class ImageCopier(Duty):
                     continue
                 wait_s = INTERVAL_S
                 try:
-                    if self._core.log_format() >= PINS_FORMAT:
-                        wait_s = await self._round(tasks)
+                    wait_s = await self._round(tasks)
                 except NomadError as error:
                     log.warning("failed to plan image copies", error=error.message)
                 await asyncio.sleep(PAUSE_S)

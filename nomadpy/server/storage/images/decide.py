@@ -12,7 +12,7 @@ from nomadpy.fsm.commands import ImageDelete, ImageUpdate
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.image_pins import pins_of
-from nomadpy.models.images import BACKUP_RENEWAL_NS, IMAGE_BACKUP_FORMAT, Image, ImageKey, images_of
+from nomadpy.models.images import BACKUP_RENEWAL_NS, Image, ImageKey, images_of
 from nomadpy.models.nodes.node import pressure_of
 from nomadpy.server.storage.backup_policy import has_current_settings, policy_of
 from nomadpy.server.storage.blob_store import COPIES, has_full_disk, storage_nodes
@@ -159,7 +159,7 @@ def due_backups(reads: Reads, now_ns: int, failed: Container[Copy]) -> Iterator[
     """Yield a request for each image without a recent backup, except to the nodes where it recently failed."""
     if restore_mode.is_isolated(reads) or restore_mode.fence_reason(reads):
         return
-    if reads.log_format() < IMAGE_BACKUP_FORMAT or all(map(backup_problem, reads.nodes())):
+    if all(map(backup_problem, reads.nodes())):
         return
     policy = policy_of(reads)
     for namespace in dict.fromkeys(key[0] for key in reads.rows(IMAGES).keys()):  # noqa: SIM118

@@ -10,7 +10,6 @@ import functools
 import msgspec
 
 from nomadpy.fsm.commands import ImageDelete, ImagePush, ImageUpdate
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import (
@@ -27,9 +26,7 @@ from nomadpy.models.calls.images import (
 from nomadpy.models.envelope import Answer
 from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import (
-    IMAGES_FORMAT,
     MAX_LAYERS,
-    PLATFORM_FORMAT,
     PREFIX,
     BlobProgress,
     Image,
@@ -140,7 +137,6 @@ class Images:
     async def push(self, _: CallContext, request: ImagePushRequest) -> Answer:
         """Start or resume an upload, and report the missing blobs. When none is missing, the image is complete."""
         core, manifest = self._core, request.manifest
-        require_format("pushing an image", IMAGES_FORMAT, core.log_format())
         check_manifest(manifest)
         image, result = await self._receive(
             Image(
@@ -152,7 +148,7 @@ class Images:
         )
         if not result.missing and not result.busy:
             # Recording it for an image that is already in use would change the jobs at their next registration.
-            is_recorded = core.log_format() >= PLATFORM_FORMAT and not image.complete
+            is_recorded = not image.complete
             await core.propose(
                 ImageUpdate(
                     key=image.key,

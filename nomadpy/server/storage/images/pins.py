@@ -7,7 +7,6 @@ import weakref
 
 import msgspec
 
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
@@ -20,7 +19,6 @@ from nomadpy.models.calls.images import (
 from nomadpy.models.envelope import Answer
 from nomadpy.models.image_pins import (
     MAX_LOOKUPS,
-    PINS_FORMAT,
     ImagePin,
     ServiceImage,
     TagQuery,
@@ -143,9 +141,8 @@ class ImagePins:
         return TagResult(problem=problems[0] if problems else "no ready node runs Docker")
 
     def _nodes(self, namespace: str, allocs: list[Allocation]) -> list[str]:
-        """Return the nodes that can look up the namespace's tags, best first. Raises InvalidRequestError during an upgrade."""
+        """Return the nodes that can look up the namespace's tags, best first."""
         state = self._core.snapshot()
-        require_format("pinning", PINS_FORMAT, state.log_format())
         row = state.namespace(namespace)
         pools = row.node_pool_configuration if row else None
         nodes = [

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import images
 from nomadpy.models.images import ImageManifest
 from nomadpy.models.jobs.job import Job
@@ -42,10 +41,6 @@ def check_manifest(manifest: ImageManifest) -> None:
 
 def image_errors(reads: Reads, job: Job) -> list[str]:
     """Return an error for each cluster image of a job that its namespace does not have."""
-    if reads.log_format() < images.IMAGE_MOUNTS_FORMAT and any(
-        any(images.mounted_images(group)) for group in job.task_groups or ()
-    ):
-        return [needs_finalization("image_mount", images.IMAGE_MOUNTS_FORMAT, reads.log_format())]
     errors = []
     for text in dict.fromkeys(images.images_of(job)):
         reference = images.parse_reference(text)

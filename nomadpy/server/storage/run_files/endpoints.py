@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import RunBlobsStore
-from nomadpy.fsm.formats import require_format
 from nomadpy.jobspec.children import DISPATCH
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
@@ -16,10 +15,8 @@ from nomadpy.models.calls.images import SyncResult
 from nomadpy.models.calls.runs import AllocBlobs, NodeBlobs
 from nomadpy.models.images import DIGEST, Blob
 from nomadpy.models.jobs.run_files import (
-    FILE_OWNERS_FORMAT,
     MAX_BYTES,
     MAX_FILES,
-    RUN_FILES_FORMAT,
     RunFile,
 )
 from nomadpy.models.jobs.workers import runs_workers
@@ -98,7 +95,6 @@ class RunFiles:
     async def _store(self, source: NodeBlobs, alloc_id: str, *, is_stdout: bool) -> SyncResult:
         core = self._core
         limit_bytes = core.settings.run_files_limit_mb << 20
-        require_format("storing run files", RUN_FILES_FORMAT, core.log_format())
         _check_blobs(source.blobs)
         owner = self._owner(source.job_id)
         check_quota(
@@ -132,9 +128,7 @@ class RunFiles:
         return SyncResult()
 
     def _owner(self, job_id: str) -> str:
-        """Return the job whose share of the quota a job's files count toward, or "" if there are no shares yet."""
-        if self._core.log_format() < FILE_OWNERS_FORMAT:
-            return ""
+        """Return the job whose share of the quota a job's files count toward."""
         # A dispatched job can be periodic. With a share for each, a caller could get any number of shares.
         return job_id.partition(DISPATCH)[0] or job_id
 

@@ -9,12 +9,11 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 import msgspec
 
-from nomadpy.fsm.formats import require_format
 from nomadpy.models.calls.images import BlobRequest
 from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, NodeBlobs, UploadRequest
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run import Run, RunInstance
-from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, RUN_FILES_FORMAT, RunFile
+from nomadpy.models.jobs.run_files import MAX_BYTES, MAX_FILES, RunFile
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import images, run_files
@@ -60,7 +59,6 @@ class RunFileTransfers:
         access.require_access(
             core.snapshot(), context.principal.rights, namespace, request.job_id, access.START
         )
-        require_format("uploading run files", RUN_FILES_FORMAT, core.log_format())
         if core.snapshot().job(namespace, request.job_id) is None:
             raise NotFoundError("job not found")
         async with self._receiver(request) as (node_id, node):

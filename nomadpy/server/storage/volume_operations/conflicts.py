@@ -7,13 +7,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_conflict import (
-    CONFLICT_FORMAT,
     AcceptRequest,
     ConflictedVolume,
     CopiesReply,
@@ -66,7 +64,7 @@ class VolumeConflictEndpoints:
         if volume is None or volume.node_id != request.node_id:
             return CopiesReply()
         # A rehearsal reads the backups that the real cluster keeps writing.
-        if snapshot.log_format() < CONFLICT_FORMAT or restore_mode.is_isolated(snapshot):
+        if restore_mode.is_isolated(snapshot):
             return CopiesReply()
         generations = await self._generations(volume, request.target_node_id)
         return CopiesReply(
@@ -143,7 +141,6 @@ class VolumeConflictEndpoints:
             raise ConflictError(
                 "the newer data is in the volume's original directory; put that back, which ends the conflict"
             )
-        require_format("resolving a conflict", CONFLICT_FORMAT, self._core.log_format())
         new_id = self._core.entropy.uuid
         if replicated := [volume for volume, copy in copies if copy.kind == "replica"]:
             plan = await self._planner.restore(replace(request, id=replicated[0].id, flags={}))

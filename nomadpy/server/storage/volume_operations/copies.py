@@ -11,7 +11,6 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import copies_on, held_volume_ids
-from nomadpy.models.nodes.volume_names import SHARED_NAMES_FORMAT
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import client, host_volumes
 from nomadpy.runtime import logs
@@ -55,7 +54,7 @@ def corrections(snapshot: Snapshot, node: Node, now_ns: int) -> Iterator[VolumeC
                 node_id=node.id,
                 id=copy.id,
                 action="reinstate",
-                may_share_name=snapshot.log_format() >= SHARED_NAMES_FORMAT,
+                may_share_name=True,
             )
 
 

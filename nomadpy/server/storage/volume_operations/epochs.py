@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from nomadpy.fsm.commands import VolumeReplicasWrite
 from nomadpy.models.calls.volume_replicas import ReplicaRequest
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.volume_conflict import CONFLICT_FORMAT
 from nomadpy.rpc.methods import client
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.forward import Router
@@ -20,8 +19,6 @@ async def catch_up_epochs(
     core: Core, router: Router, volumes: Sequence[HostVolume], node_id: str
 ) -> None:
     """Adopt the epochs that a node has seen, because it rejects every request with a lower one. Raises NomadError."""
-    if core.log_format() < CONFLICT_FORMAT:
-        return
     for volume in volumes:
         request = ReplicaRequest(node_id=node_id, volume=identity_of(volume), action="list")
         reply = await router.call(client.REPLICA, request, timeout_s=TIMEOUT_S)

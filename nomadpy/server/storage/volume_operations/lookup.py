@@ -92,7 +92,7 @@ class VolumeLookup:
         snapshot, volume = self._core.snapshot(), self.reachable(request)
         node = snapshot.node(volume.node_id)
         assert node is not None
-        if (problem := replica_problem(snapshot, node)) and backup_problem(node):
+        if (problem := replica_problem(node)) and backup_problem(node):
             raise InvalidRequestError(
                 f"node {node.name} cannot send the volume: {problem}. To use backups instead, {backup_problem(node)}"
             )

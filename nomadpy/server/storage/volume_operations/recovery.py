@@ -12,11 +12,10 @@ from nomadpy.backups.selection import (
     preferred,
     why_skipped,
 )
-from nomadpy.fsm.formats import require_format
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.copy_times import time_gap
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
-from nomadpy.models.nodes.volume_backup import RECOVERY_FORMAT, VolumeBackup
+from nomadpy.models.nodes.volume_backup import VolumeBackup
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.runtime.units import duration_in_words
@@ -39,7 +38,6 @@ class BackupChoice(NamedTuple):
 
 def check_recoverable(snapshot: Snapshot, volume: HostVolume) -> None:
     """Raise InvalidRequestError or ConflictError unless the volume's node, or its directory there, is lost."""
-    require_format("volume recovery", RECOVERY_FORMAT, snapshot.log_format())
     if volume.deleting or volume.state == PENDING:
         raise ConflictError("the volume is being created or deleted")
     if not volume.plugin_id:

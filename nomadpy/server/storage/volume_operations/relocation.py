@@ -163,9 +163,7 @@ class Relocation:
 
     async def _create_on_target(self, member: HostVolume, arrival_time: int = 0) -> HostVolume:
         target = replace(member, node_id=self._target_id)
-        return await create_on_node(
-            self._router, target, arrival_time, log_format=self._core.log_format()
-        )
+        return await create_on_node(self._router, target, arrival_time)
 
     async def _promote(self) -> HostVolumeOperationsSet:
         node = self._core.snapshot().node(self._target_id)

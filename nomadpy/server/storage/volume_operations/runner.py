@@ -13,7 +13,6 @@ from nomadpy.fsm.commands import HostVolumeOperationSet, HostVolumeOperationsSet
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import Reason, VolumeOperation
-from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
@@ -183,9 +182,7 @@ class VolumeOperations(Duty):
         return progress.succeeded(volume)
 
     async def _create_target(self, target: HostVolume, operation: VolumeOperation) -> None:
-        await create_on_node(
-            self._router, target, operation.start_time, log_format=self._core.log_format()
-        )
+        await create_on_node(self._router, target, operation.start_time)
         request = VolumeBackupsRequest(node_id=target.node_id, volume_id=target.id)
         reply = await self._router.call(client.VOLUME_BACKUPS, request, timeout_s=NODE_TIMEOUT_S)
         if all(backup.id != operation.backup_id for backup in reply.backups):
@@ -225,12 +222,12 @@ class VolumeOperations(Duty):
         if reply.error:
             return progress.failed(volume, reply.error[:MAX_ERROR], incomplete=reply.incomplete)
         command = progress.succeeded(volume, backup_id=reply.backup_id)
-        if operation.kind == "backup" and self._core.log_format() >= REPLICA_FORMAT:
+        if operation.kind == "backup":
             command = replace(command, backup_warning=reply.inconsistent[:MAX_ERROR])
         if not command.node_id:
             return command
         # The volume exists, so this only returns its path and size.
-        target = await create_on_node(self._router, on_node, log_format=self._core.log_format())
+        target = await create_on_node(self._router, on_node)
         if operation.kind == "recover":
             command = replace(command, evaluations=evaluations_of_users(self._core, [volume]))
         return replace(

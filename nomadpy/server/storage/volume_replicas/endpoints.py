@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.models.cluster.alerts import RUNS_CHANNEL
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT, ReplicationStatus
+from nomadpy.models.nodes.volume_replica import ReplicationStatus
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.errors import InvalidRequestError
@@ -50,7 +49,6 @@ class ReplicationEndpoints:
     async def set_policy(self, _: CallContext, request: ReplicationWrite) -> Answer:
         """Store a policy, which also starts a copy, and return the status."""
         snapshot, volume = self._core.snapshot(), self._volumes.find(request)
-        require_format("replication", REPLICA_FORMAT, snapshot.log_format())
         check_replication(volume, request.policy)
         if request.policy.enabled and (database := database_of(self._keyring, snapshot, volume)):
             raise InvalidRequestError(

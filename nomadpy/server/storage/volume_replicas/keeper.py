@@ -18,7 +18,6 @@ from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import (
     HELD_ATTRIBUTE,
-    REPLICA_FORMAT,
     VolumeReplica,
     replicas_held,
 )
@@ -89,9 +88,7 @@ class ReplicaKeeper(Duty):
             while True:
                 self._wake.clear()
                 snapshot = self._core.snapshot()
-                for work in (
-                    self._sweep(snapshot) if snapshot.log_format() >= REPLICA_FORMAT else ()
-                ):
+                for work in self._sweep(snapshot):
                     if self._busy.isdisjoint(work.keys):
                         self._busy |= work.keys
                         group.create_task(self._do(work), name=f"replica {min(work.keys)}")
@@ -135,7 +132,7 @@ class ReplicaKeeper(Duty):
     ) -> Iterator[_Work]:
         now_ns, ids = self._core.clock.now_ns(), [member.id for member in members]
         if schedule.is_too_new(members, now_ns) or replica_problem(
-            snapshot, snapshot.node(members[0].node_id)
+            snapshot.node(members[0].node_id)
         ):
             return
         target = placement.choose_node(snapshot, members, now_ns, sets)

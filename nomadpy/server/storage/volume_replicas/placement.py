@@ -167,7 +167,7 @@ def _mismatch(snapshot: Snapshot, members: Sequence[HostVolume], node: Node) -> 
             return "it is still deleting an earlier replica"
         if problem := name_conflict(snapshot, member, node):
             return problem
-    return replica_problem(snapshot, node)
+    return replica_problem(node)
 
 
 def _rejection(snapshot: Snapshot, members: Sequence[HostVolume], node: Node) -> str:

@@ -106,7 +106,7 @@ def _node_problem(
             f"No other node can store a replica ({reasons})",
             "Fix one of them, or add a host with `nomadpy cluster add`.",
         )
-    if problem := replica_problem(snapshot, source):
+    if problem := replica_problem(source):
         return (
             f"Node {source.name} cannot send replicas: {problem}",
             "Run `nomadpy cluster upgrade`, or install rsync there.",

@@ -13,7 +13,7 @@ import asyncio
 import msgspec
 
 from nomadpy.fsm.commands import JobRegister
-from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs, outdated_since
+from nomadpy.models.allocations.template_inputs import deploys_inputs, outdated_since
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.runtime import logs
@@ -139,7 +139,7 @@ class TemplateDeployments(Duty):
         core = self._core
         snapshot = core.snapshot()
         job = snapshot.job(*key)
-        if job is None or not deploys_inputs(job) or snapshot.log_format() < SINCE_FORMAT:
+        if job is None or not deploys_inputs(job):
             return
         groups = outdated_groups(snapshot, job)
         if not groups:

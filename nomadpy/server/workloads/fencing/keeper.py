@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from nomadpy.fsm.commands import LeaseSet
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.lease import LEASES_FORMAT, Lease, lease_s
+from nomadpy.models.allocations.lease import Lease, lease_s
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.calls import LeaseReply, LeaseRequest
 from nomadpy.rpc.dispatch import CallContext
@@ -81,7 +81,7 @@ class LeaseKeeper(Duty):
         alloc = snapshot.alloc(request.alloc_id)
         if alloc is None or alloc.node_id != request.node_id or client_terminal(alloc):
             return LeaseReply()
-        if snapshot.log_format() < LEASES_FORMAT or lease_s(alloc) is None:
+        if lease_s(alloc) is None:
             return LeaseReply(granted=True)
         if rules.held_lease(snapshot, alloc.id) is None:
             if terminal(alloc):

@@ -9,7 +9,7 @@ import msgspec
 
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer
-from nomadpy.models.jobs.health import SINCE_FORMAT, JobHealth
+from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.method import Method
@@ -41,18 +41,13 @@ class HealthReads:
         """Return one job's health."""
         key = (request.options.namespace, request.id)
         watched: list[Key] = [("table", "jobs", key), ("table", schema.JOB_HEALTH.name, key)]
-        if self._services.core.snapshot().log_format() < SINCE_FORMAT:
-            watched += [("by", table, "job", key) for table in _SOURCES]
 
         def read(snapshot: Snapshot) -> Found:
             job = snapshot.job(*key)
             if job is None:
                 return Found(index=snapshot.table_index("jobs"), missing="job not found")
-            if snapshot.log_format() < SINCE_FORMAT:
-                index = snapshot.table_index("jobs", *_SOURCES)
-            else:
-                record = record_of(snapshot, job)
-                index = max(job.modify_index, 0 if record is None else record.modify_index)
+            record = record_of(snapshot, job)
+            index = max(job.modify_index, 0 if record is None else record.modify_index)
             return Found(index=index, value=health_cache(self._services).of(snapshot, job))
 
         return await self._services.queries.answer(request.options, watched, read)

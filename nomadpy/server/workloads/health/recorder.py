@@ -99,8 +99,6 @@ class HealthRecorder(Duty):
     def changed(self, changes: ChangeSet) -> None:
         """Mark the affected jobs."""
         snapshot = self._core.snapshot()
-        if snapshot.log_format() < states.SINCE_FORMAT:
-            return
         self._dirty.update(dict.fromkeys(affected_jobs(changes, snapshot)))
         if self._dirty or not self._scanned:
             self._wake.set()
@@ -130,8 +128,6 @@ class HealthRecorder(Duty):
     async def flush(self) -> None:
         """Record every change up to now. Raises NomadError, in which case the next call tries again."""
         async with self._round:
-            if self._core.snapshot().log_format() < states.SINCE_FORMAT:
-                return
             if not self._scanned:
                 await self._mark_all()
             now_ns = self._core.clock.now_ns()

@@ -11,34 +11,17 @@ from typing import Any
 import msgspec
 
 from nomadpy.acl.permissions import NOTHING, Rights
-from nomadpy.fsm.formats import OWN, needs_finalization
 from nomadpy.hcl.durations import go_quote
-from nomadpy.jobspec.availability import AVAILABILITY_FORMAT, uses_availability
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import (
-    DEPENDENCIES_FORMAT,
     cycle_error,
-    uses_queue_or_dependencies,
 )
 from nomadpy.jobspec.multiregion import multiregion_errors
-from nomadpy.jobspec.schedules.periodic import REPEATS_FORMAT, uses_repeats
 from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
 from nomadpy.jobspec.validation.job import validate, warnings
 from nomadpy.jobspec.validation.limits import size_errors
-from nomadpy.models.allocations.template_inputs import SINCE_FORMAT, deploys_inputs
-from nomadpy.models.cluster.regions import REGIONS_FORMAT
-from nomadpy.models.consul.catalog import CATALOG_FORMAT
-from nomadpy.models.csi.plugin import plugin_blocks
-from nomadpy.models.csi.volume import SINCE_FORMAT as CSI_FORMAT
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
-from nomadpy.models.jobs.job import Job, Multiregion, proxied_services_of
-from nomadpy.models.jobs.resizing import RESIZE_FORMAT
-from nomadpy.models.jobs.resources import SEVERAL_SHARES_FORMAT
-from nomadpy.models.jobs.run import QUEUE_FORMAT, RUNS_FORMAT
-from nomadpy.models.jobs.workers import workers_of
-from nomadpy.models.network.ingress import BACKEND_CA_FORMAT, INGRESS_FORMAT
-from nomadpy.models.network.middleware import MIDDLEWARE_FORMAT
-from nomadpy.models.network.overlay import SINCE_FORMAT as NETWORK_FORMAT
+from nomadpy.models.jobs.job import Job, Multiregion
 from nomadpy.models.network.secret_tags import REDACTED
 from nomadpy.models.user_secrets import placeholders
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
@@ -49,15 +32,6 @@ from nomadpy.server.workloads.job_admission.connect import check_datacenters
 from nomadpy.server.workloads.job_admission.default_provider import with_consul_provider
 from nomadpy.server.workloads.job_admission.exposed_ports import undeclared_ports
 from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors, with_default_pool
-from nomadpy.server.workloads.job_admission.newer_settings import (
-    has_newer_routes,
-    sets_resize,
-    shares_several_devices,
-    verifies_backends,
-    without_interruption_policy,
-    without_newer_routes,
-    without_newer_settings,
-)
 from nomadpy.server.workloads.job_admission.parents import with_stored_run, with_verified_parent
 from nomadpy.server.workloads.job_admission.resource_settings import (
     ignored_memory_max,
@@ -74,7 +48,7 @@ from nomadpy.server.workloads.job_admission.task_networks import (
 from nomadpy.server.workloads.job_admission.teams import with_team_defaults
 from nomadpy.server.workloads.job_admission.unsupported import refused, without_effect
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables import port_claims, proxies, restore_mode, run_notices
+from nomadpy.state.tables import port_claims, restore_mode, run_notices
 from nomadpy.state.tables.node_subnets import cluster_network
 
 
@@ -153,9 +127,6 @@ def admit(
         # A copy from another federation would wait for regions that this cluster does not have.
         block = Multiregion(strategy=job.multiregion.strategy, regions=job.multiregion.regions)
         job = msgspec.structs.replace(job, multiregion=block)
-    log_format = OWN[1] if snapshot.cluster_metadata() is None else snapshot.log_format()
-    job, blocked = without_newer_routes(job, log_format)
-    problems += _too_new(job, snapshot, federated=federated)
     if problems:
         raise ValidationError(format_errors(problems))
     namespace_row = snapshot.namespace(job.namespace)
@@ -168,7 +139,7 @@ def admit(
             format_errors([f'job "{job.id}" is in nonexistent node pool "{job.node_pool}"'])
         )
     may_read = functools.partial(rights.allows, "namespace:read-job")
-    submission = Submission(settings, snapshot, namespace_row, log_format, may_read)
+    submission = Submission(settings, snapshot, namespace_row, may_read)
     translation_notes: list[str] = []
     for rule in rules:
         job, rule_notes = rule.translate(job, submission)
@@ -195,17 +166,12 @@ def admit(
     ]
     if clashes:
         raise ValidationError(format_errors(clashes), subcode="claim-conflict")
-    job, dropped = without_newer_settings(job, log_format)
-    job, ignored_policy = without_interruption_policy(job, log_format)
     completion_notes: list[str] = []
     for rule in rules:
         job, rule_notes = rule.complete(job, submission)
         completion_notes += rule_notes
     notes = (
         *completion_notes,
-        *dropped,
-        *ignored_policy,
-        *blocked,
         *parent_warnings,
         *team_warnings,
         *warnings(job),
@@ -266,42 +232,3 @@ def _missing_channel(snapshot: Snapshot, job: Job) -> list[str]:
         return []
     advice = "results wait until you add it with `nomadpy alerts channel add -type runs`"
     return [f"this namespace has no runs channel named {go_quote(name)}; {advice}"]
-
-
-def _too_new(job: Job, snapshot: Snapshot, *, federated: bool) -> list[str]:
-    """Return an error for each feature that must wait until the upgrade is finalized."""
-    if snapshot.cluster_metadata() is None or snapshot.log_format() >= OWN[1]:
-        return []
-    requested = {
-        'ingress middleware, exact_paths or protocol "https"': MIDDLEWARE_FORMAT
-        if has_newer_routes(job)
-        else 0,
-        "depends_on or max_running": DEPENDENCIES_FORMAT if uses_queue_or_dependencies(job) else 0,
-        "the multiregion block": REGIONS_FORMAT if job.multiregion and federated else 0,
-        'template change_mode "deploy"': SINCE_FORMAT if deploys_inputs(job) else 0,
-        "the group availability block": AVAILABILITY_FORMAT if uses_availability(job) else 0,
-        "an ISO 8601 repeating schedule": REPEATS_FORMAT if uses_repeats(job) else 0,
-        "an ingress gateway": (
-            CATALOG_FORMAT
-            if any(service.ingress_gateway for service in proxied_services_of(job))
-            else 0
-        ),
-        "the ingress block": (
-            INGRESS_FORMAT if any(service.ingress for service in proxied_services_of(job)) else 0
-        ),
-        "the ingress setting backend_ca": BACKEND_CA_FORMAT if verifies_backends(job) else 0,
-        "the network_policy block": NETWORK_FORMAT if job.network_policy else 0,
-        "the runs block": RUNS_FORMAT if job.run_policy else 0,
-        "the workers block": QUEUE_FORMAT if workers_of(job) else 0,
-        "a device count above 1 with a share": (
-            SEVERAL_SHARES_FORMAT if shares_several_devices(job) else 0
-        ),
-        "the resources setting resize": RESIZE_FORMAT if sets_resize(job) else 0,
-        "the csi_plugin block": CSI_FORMAT if next(plugin_blocks(job), None) else 0,
-        "the service proxy block": proxies.SINCE_FORMAT if proxied_services_of(job) else 0,
-    }
-    return [
-        needs_finalization(feature, since, snapshot.log_format())
-        for feature, since in requested.items()
-        if snapshot.log_format() < since
-    ]

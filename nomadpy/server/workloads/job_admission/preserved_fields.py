@@ -17,13 +17,8 @@ from nomadpy.scheduler.scaling.registered_counts import Counted, Wishes, settle
 from nomadpy.server.workloads.job_admission.database_edits import undone_changes
 from nomadpy.state.engine.snapshot import Snapshot
 
-SCALED_COUNTS = 7
-"""The log format from which scaling policies remember the count of the job file."""
 
-
-def with_preserved_fields(
-    job: Job, request: JobWrite, snapshot: Snapshot, *, remember: bool
-) -> Counted:
+def with_preserved_fields(job: Job, request: JobWrite, snapshot: Snapshot) -> Counted:
     """Return the job to register, with notes about its counts and about other changes that it undoes."""
     present = snapshot.job(job.namespace, job.id)
     # The counts of a failover are not preserved.
@@ -36,7 +31,7 @@ def with_preserved_fields(
         from_file=request.submission is not None,
     )
     events = snapshot.scaling_events(job.namespace, job.id)
-    counted = settle(job, present, wishes, events=events, remember=remember)
+    counted = settle(job, present, wishes, events=events)
     # The `postgres` commands edit the current version, so they enforce its index and send no file.
     is_edit = request.enforce_index is not None and request.submission is None
     if present and DATABASE_META in (present.meta or ()) and not is_edit:
@@ -45,7 +40,7 @@ def with_preserved_fields(
     return counted
 
 
-def reverted(earlier: Job, present: Job, snapshot: Snapshot, *, remember: bool) -> Job:
+def reverted(earlier: Job, present: Job, snapshot: Snapshot) -> Job:
     """Return an earlier version for registration, with its job file's count instead of its scaled count."""
     groups = [
         msgspec.structs.replace(group, count=policy.file_count)
@@ -56,7 +51,7 @@ def reverted(earlier: Job, present: Job, snapshot: Snapshot, *, remember: bool) 
     wishes = Wishes(given={group.name for group in groups}, from_file=True)
     events = snapshot.scaling_events(present.namespace, present.id)
     earlier = msgspec.structs.replace(earlier, task_groups=groups)
-    return settle(earlier, present, wishes, events=events, remember=remember).job
+    return settle(earlier, present, wishes, events=events).job
 
 
 def _with_count(raw: dict[str, Any]) -> set[str]:

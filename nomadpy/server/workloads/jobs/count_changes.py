@@ -21,7 +21,6 @@ from nomadpy.scheduler.scaling.registered_counts import scaled_to
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.job_admission.admission import check_registration_enabled
-from nomadpy.server.workloads.job_admission.preserved_fields import SCALED_COUNTS
 from nomadpy.state.engine.snapshot import Snapshot
 
 ATTEMPTS = 5
@@ -115,10 +114,7 @@ async def _scaled(
 
 def with_count(core: Core, job: Job, group: TaskGroup, count: int) -> Job:
     """Return the job with a group's new count. Raises InvalidRequestError if the job cannot run that many."""
-    remember = core.log_format() >= SCALED_COUNTS
-    groups = [
-        scaled_to(g, count, remember=remember) if g is group else g for g in job.task_groups or []
-    ]
+    groups = [scaled_to(g, count) if g is group else g for g in job.task_groups or []]
     changed = msgspec.structs.replace(job, task_groups=groups, submit_time=core.clock.now_ns())
     if too_many := count_errors(changed, core.settings.job_max_count):
         raise InvalidRequestError(too_many[0])

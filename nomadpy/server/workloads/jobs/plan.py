@@ -28,7 +28,6 @@ from nomadpy.server.workloads.job_admission.admission import admit
 from nomadpy.server.workloads.job_admission.findings import job_findings
 from nomadpy.server.workloads.job_admission.kept_extensions import with_kept_extensions
 from nomadpy.server.workloads.job_admission.preserved_fields import (
-    SCALED_COUNTS,
     with_preserved_fields,
 )
 from nomadpy.server.workloads.scheduling.trial_state import with_job
@@ -71,8 +70,7 @@ class JobPlan:
             rights=context.principal.rights,
             rules=core.extensions.admission_rules,
         )
-        remember = core.log_format() >= SCALED_COUNTS
-        counted = with_preserved_fields(admitted.job, request, snapshot, remember=remember)
+        counted = with_preserved_fields(admitted.job, request, snapshot)
         findings = job_findings(self._services, request, snapshot, context.principal.rights)
         return counted.job, [*admitted.notes, *findings, *counted.lost, *counted.kept]
 

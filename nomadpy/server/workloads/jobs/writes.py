@@ -46,7 +46,6 @@ from nomadpy.server.workloads.job_admission.kept_extensions import with_kept_ext
 from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors
 from nomadpy.server.workloads.job_admission.parents import stored_parent
 from nomadpy.server.workloads.job_admission.preserved_fields import (
-    SCALED_COUNTS,
     reverted,
     with_preserved_fields,
 )
@@ -108,9 +107,7 @@ class JobWrites:
         findings = await self._findings(context, request, snapshot, large=large)
         job = admitted.job
         check_registration_enabled(snapshot)
-        counted = with_preserved_fields(
-            job, request, snapshot, remember=core.log_format() >= SCALED_COUNTS
-        )
+        counted = with_preserved_fields(job, request, snapshot)
         now_ns = core.clock.now_ns()
         job = msgspec.structs.replace(counted.job, submit_time=now_ns, status="pending")
         unmet = await self._enforcement.check(
@@ -356,8 +353,7 @@ class JobWrites:
         _require_version(job, prior)
         reject_denied_mounts(context.principal.rights, earlier)
         revived = self._revive(earlier, snapshot)
-        remember = core.log_format() >= SCALED_COUNTS
-        revived = reverted(revived, job, snapshot, remember=remember)
+        revived = reverted(revived, job, snapshot)
         revived, skipped = without_old_migration(revived, snapshot.jobs_with_dependencies())
         unmet = await self._enforcement.check(snapshot, revived, context.principal)
         if self._changed_since(snapshot, job):

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from itertools import islice
 
 from nomadpy.fsm.commands import RunSegmentCompact, RunSegmentsDelete
-from nomadpy.models.jobs.run import QUEUE_FORMAT
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.kernel.core import Core
@@ -50,8 +49,7 @@ class RunArchiver(Duty):
         while True:
             self._wake.clear()
             try:
-                if self._core.log_format() >= QUEUE_FORMAT:
-                    await self._round()
+                await self._round()
             except NomadError as error:
                 log.warning("failed to archive results", error=error.message)
                 self._wake.set()

@@ -7,10 +7,9 @@ import itertools
 from collections.abc import Sequence
 
 from nomadpy.fsm.commands import RunsCancel
-from nomadpy.fsm.formats import require_format
 from nomadpy.models.calls import Write
 from nomadpy.models.envelope import Answer
-from nomadpy.models.jobs.run import QUEUE_FORMAT, QUEUED, Run
+from nomadpy.models.jobs.run import QUEUED, Run
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime import logs
@@ -72,7 +71,6 @@ class BulkCancellation:
         core = self._core
         job = (single(call.options), call.id)
         access.require_access(core.snapshot(), context.principal.rights, *job, access.CANCEL)
-        require_format("canceling all runs", QUEUE_FORMAT, core.log_format())
         state = call.flags.get("state", "")
         if state not in ("", QUEUED):
             raise InvalidRequestError(f'state must be "{QUEUED}", or omitted to cancel every run')

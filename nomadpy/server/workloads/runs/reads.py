@@ -6,10 +6,9 @@ import re
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.formats import require_format
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer
-from nomadpy.models.jobs.run import RUNS_FORMAT, STATES, StoredRun
+from nomadpy.models.jobs.run import STATES, StoredRun
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
@@ -49,7 +48,6 @@ class RunReads:
         """Return a run. With a wait time, block until it has finished, or with an index, until it has changed."""
         options = request.options
         rights = context.principal.rights
-        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
         run_id = request.id
         until_finished = options.wait_ns > 0 and not options.min_index
 
@@ -81,7 +79,6 @@ class RunReads:
         options = request.options
         job = (options.namespace, request.id)
         require_access(self._core.snapshot(), context.principal.rights, *job, READ)
-        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
         state = request.flags.get("state", "")
         if state not in ("", *STATES):
             raise InvalidRequestError(f"state must be one of {', '.join(STATES)}")

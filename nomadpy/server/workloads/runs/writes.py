@@ -9,7 +9,6 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import require_format
 from nomadpy.jobspec.canonical.implicit_constraints import INPUT_FILES
 from nomadpy.jobspec.children import relaunched
 from nomadpy.models.calls import Write
@@ -19,9 +18,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
     CANCELED,
     GENERATED_KEY_PREFIX,
-    QUEUE_FORMAT,
     QUEUED,
-    RUNS_FORMAT,
     Run,
     RunRequest,
     StoredRun,
@@ -77,9 +74,6 @@ class RunWrites:
         access.require_access(snapshot, context.principal.rights, *job, access.START)
         if call.will_wait:
             access.require_access(snapshot, context.principal.rights, *job, access.READ)
-        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
-        if call.request.start_within is not None:
-            require_format("StartWithin", QUEUE_FORMAT, self._core.log_format())
         _check_key(call.idempotency_key)
         inputs = sorted(call.inputs, key=lambda file: file.name)
         request = replace(
@@ -169,7 +163,6 @@ class RunWrites:
     def _find(
         self, context: CallContext, run_id: str, options: WriteOptions, needs: Needs
     ) -> StoredRun:
-        require_format("the runs API", RUNS_FORMAT, self._core.log_format())
         rights = context.principal.rights
         return access.find_run(self._core.snapshot(), rights, options.namespace, run_id, needs)
 

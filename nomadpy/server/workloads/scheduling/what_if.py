@@ -7,10 +7,8 @@ import asyncio
 import msgspec
 
 from nomadpy.fsm import commands
-from nomadpy.fsm.formats import needs_finalization
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
-from nomadpy.models.nodes.outside_load import LOAD_FORMAT
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.what_if import RebalanceRequest, RebalanceResponse
 from nomadpy.rpc.dispatch import CallContext
@@ -71,25 +69,15 @@ class WhatIf:
         if request.job_id and snapshot.job(request.namespace or "default", request.job_id) is None:
             raise NotFoundError(f'job "{request.job_id}" not found')
         now_ns = core.clock.now_ns()
-        log_format = core.log_format()
-        sets_targets = log_format >= LOAD_FORMAT
         result = await self._long_work.do(
-            lambda: rebalance(
-                snapshot, request, entropy=core.entropy, now_ns=now_ns, sets_targets=sets_targets
-            )
+            lambda: rebalance(snapshot, request, entropy=core.entropy, now_ns=now_ns)
         )
-        if not sets_targets and request.goal:
-            feature = "a move to a node that the scheduler's algorithm would not choose"
-            warning = needs_finalization(feature, LOAD_FORMAT, log_format)
-            result = msgspec.structs.replace(result, warning=warning)
         if request.dry_run or not result.moves:
             return written(result, snapshot.index)
         async with self._moving:
-            return await self._move(result, call, sets_targets=sets_targets)
+            return await self._move(result, call)
 
-    async def _move(
-        self, result: RebalanceResponse, call: calls.Rebalance, *, sets_targets: bool
-    ) -> Answer:
+    async def _move(self, result: RebalanceResponse, call: calls.Rebalance) -> Answer:
         core, snapshot = self._core, self._core.snapshot()
         moves = still_allowed(snapshot, result.moves or (), now_ns=core.clock.now_ns())
         result = msgspec.structs.replace(result, moves=moves)
@@ -104,7 +92,7 @@ class WhatIf:
                     job, "alloc-stop", entropy=core.entropy, now_ns=core.clock.now_ns()
                 )
             )
-        transitions = transitions_of(moves, sets_targets=sets_targets)
+        transitions = transitions_of(moves)
         applied = await core.propose(
             commands.AllocTransition(transitions=transitions, evaluations=evaluations),
             request_id=call.options.request_id,

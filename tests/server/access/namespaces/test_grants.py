@@ -15,7 +15,7 @@ from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import cluster_settings as methods
 from nomadpy.rpc.methods import namespaces
-from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError
 from nomadpy.state.tables.cluster_settings import grants
 from tests.support.server.kv_client import KVClient
 from tests.support.server.server_world import running
@@ -55,12 +55,6 @@ async def test_vague_grants_and_grants_to_previews_are_rejected():
             await world.call(methods.UPDATE, SettingsWrite(change=change))
 
 
-async def test_grants_wait_for_finalization():
-    async with running(log_formats=(1, 12)) as world:
-        with pytest.raises(InvalidRequestError, match="cluster finalize"):
-            await write(world)
-
-
 async def test_a_namespace_loses_its_grants_when_it_is_deleted_or_given_to_a_team():
     async with running() as world:
         for name in ("a", "b", "ab"):
@@ -95,8 +89,6 @@ async def test_without_servers_only_a_task_that_had_a_grant_gets_it():
         assert await granted(hook, subject)
         with pytest.raises(SetupError, match="no leader"):
             await granted(hook, task())
-        caller.call = AsyncMock(side_effect=UnsupportedError("an older server"))
-        assert not await granted(hook, subject)
 
 
 async def test_a_restored_task_that_ignores_a_revocation_is_killed():

@@ -119,14 +119,3 @@ async def test_concurrent_jobs_cannot_both_take_the_last_host_name():
         both = (world.register(routed_job(name, HostNames=[f"{name}.example"])) for name in "ab")
         results = await asyncio.gather(*both, return_exceptions=True)
         assert sum(isinstance(result, ValidationError) for result in results) == 1
-
-
-async def test_limits_that_older_servers_would_drop_need_finalization():
-    async with running(log_formats=(1, 10)) as world:
-        for allowed in (
-            {"host_names": 1},
-            {"external_services": 1},
-            {"storage": QuotaStorage(csi_volumes_mb=1)},
-        ):
-            with pytest.raises(ValidationError, match="cluster finalize"):
-                await limit(world, **allowed)

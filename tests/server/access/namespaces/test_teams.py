@@ -70,12 +70,6 @@ async def test_the_rules_cover_reverts_and_stay_until_they_are_disabled():
         await world.call(jobs.REVERT, revert)
 
 
-async def test_a_team_needs_a_finalized_upgrade():
-    async with running(log_formats=(1, 11)) as world:
-        with pytest.raises(ValidationError, match="requires log format 12"):
-            await KVClient(world).namespace("a", team=Team())
-
-
 async def test_a_team_does_not_use_memory_beyond_its_reservation():
     task = {"Name": "t", "Driver": "docker", "Config": {"image": "i"}}
     raw = job(group={"Tasks": [task | {"Resources": {"MemoryMB": 64, "MemoryMaxMB": 900}}]})

@@ -18,7 +18,6 @@ from nomadpy.runtime.errors import (
     InvalidRequestError,
     NoLeaderError,
     PermissionDeniedError,
-    UnsupportedError,
 )
 from tests.support.server.kv_client import KVClient
 from tests.support.server.server_world import job, running
@@ -89,17 +88,6 @@ async def test_without_servers_a_task_restarts_but_a_new_one_does_not_start(tmp_
         assert await a.start() == "kept"
         with pytest.raises(SetupError, match="no leader"):
             await b.start()
-
-
-async def test_with_older_servers_a_write_is_reported_and_saved_after_the_upgrade(tmp_path):
-    async with running() as world:
-        a, b = await deploy(await world.node(), tmp_path)
-        a.caller.call = AsyncMock(side_effect=UnsupportedError("unknown method"))
-        await a.start()
-        await a.write_and_stop("kept")
-        assert "too old" in written_files(a.root)[0].problem
-        a.caller.call = world.call
-        assert (await a.start(), await b.start(), written_files(a.root)) == ("kept", "kept", [])
 
 
 async def test_a_file_that_is_too_large_to_save_goes_to_the_nodes_next_allocation(tmp_path):

@@ -195,9 +195,6 @@ async def test_invalid_and_overlapping_faults_are_rejected():
         ):
             with pytest.raises(ConflictError, match="already active"):
                 await start(world, text)
-    async with cluster(log_formats=(1, 12)) as world:
-        with pytest.raises(InvalidRequestError, match="cluster finalize"):
-            await start(world, "cut=db")
 
 
 @contextlib.asynccontextmanager
@@ -257,16 +254,17 @@ async def set_features(world, features):
 
 
 @pytest.mark.parametrize(
-    ("text", "log_format"),
+    "text",
     [
-        *((text, 14) for text in ("cut=web/pay.example:443", "split=web/db", "power-cut=web")),
-        *((text, 15) for text in ("cut=web/db:5432", "cut-to=web", "volume-full=web")),
+        "cut=web/pay.example:443",
+        "split=web/db",
+        "power-cut=web",
+        "cut=web/db:5432",
+        "cut-to=web",
+        "volume-full=web",
     ],
 )
-async def test_the_newer_faults_need_their_log_format_and_upgraded_nodes(text, log_format):
-    async with cluster(log_formats=(1, log_format - 1)) as world:
-        with pytest.raises(InvalidRequestError, match=f"requires log format {log_format}"):
-            await start(world, text)
+async def test_the_newer_faults_need_upgraded_nodes(text):
     async with cluster() as world:
         await set_features(world, "")
         with pytest.raises(InvalidRequestError, match="needs an upgrade for this fault"):

@@ -12,7 +12,6 @@ from nomadpy.models.nodes.volume_contents import InspectReply
 from nomadpy.models.stacks.release import ReleaseResponse
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import client, job_policies, releases
-from nomadpy.server.applications.releases import plain_volumes
 from nomadpy.server.organizations.job_policies.evaluate import evaluate
 from tests.support.server.acl_world import managed
 from tests.support.server.release_world import app_in, service, stack, submission, web
@@ -87,13 +86,6 @@ async def test_the_suggested_setting_reverts_a_service_with_a_database():
         assert not (await forecast(app, broken)).not_reverted
         await app.up(broken)
         assert app.running() == [("site", 1)]
-
-
-async def test_no_findings_are_stored_before_the_log_format_has_them(monkeypatch):
-    monkeypatch.setattr(plain_volumes, "PLAIN_VOLUMES_FORMAT", 1000)
-    async with stack_whose_volumes_hold("plain") as app:
-        await app.up(site(1))
-        assert not (await app.up(site(2, fails=True))).reverts
 
 
 async def test_a_service_whose_volumes_have_changed_stays():

@@ -5,10 +5,10 @@ import pytest
 from nomadpy.models.calls import JobScale
 from nomadpy.models.stacks.calls import ReleaseScale
 from nomadpy.rpc.methods import jobs, releases
-from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.state.schema import RELEASES
 from tests.support.server.release_world import migration, service, stack, web
-from tests.support.server.server_world import body, job, running
+from tests.support.server.server_world import body, job
 
 
 async def scale(world, **counts):
@@ -104,9 +104,3 @@ async def test_only_the_newest_scalings_are_kept():
             await result(app, await scale(app.world, a=1 + number % 2))
         assert len(app.world.state.rows(RELEASES)) == 21
         assert app.release.number == 1
-
-
-async def test_an_unfinalized_cluster_leaves_scaling_to_the_cli():
-    async with running(log_formats=(1, 14)) as world:
-        with pytest.raises(UnsupportedError, match="requires log format 15"):
-            await scale(world, web=2)

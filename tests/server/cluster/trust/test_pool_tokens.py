@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from nomadpy.fsm import commands
 from nomadpy.models.calls import AllocsGetRequest, NodeRegister, SignIdentitiesRequest, Write
 from nomadpy.models.calls.runs import WorkerPoll
-from nomadpy.models.cluster.joining import POOL_TOKENS_FORMAT, Renewal
+from nomadpy.models.cluster.joining import Renewal
 from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.pki.join_token import decode, encode
 from nomadpy.pki.requests import Names, signing_request
@@ -125,11 +125,3 @@ async def test_the_history_keeps_the_latest_uses(monkeypatch):
             await joined(world, text, node_name=name)
         uses = await world.get(joining.JOIN_HISTORY)
         assert [use["NodeName"] for use in uses] == ["b", "c\\u001b"]
-
-
-async def test_an_unfinalized_cluster_has_no_pool_tokens_and_stores_no_history():
-    async with running(log_formats=(1, POOL_TOKENS_FORMAT - 1)) as world:
-        with pytest.raises(InvalidRequestError, match="cluster finalize"):
-            await pool_token(world)
-        await joined(world, await token(world), node_name="web")
-        assert await world.get(joining.JOIN_HISTORY) == []

@@ -2,13 +2,10 @@
 
 import asyncio
 
-import pytest
-
 from nomadpy.fsm.commands import ACLTokenUpsert
 from nomadpy.models import calls
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import backups, jobs, nodes
-from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.leader import clock_watch
 from nomadpy.server.workloads.garbage_collection.collector import Garbage
@@ -52,14 +49,6 @@ async def test_a_requested_backup_is_taken_after_even_a_small_step_back(monkeypa
         await back_up_in_the_future(store, monkeypatch, 50 * SECOND)
         await store.world.call(backups.RUN, calls.Write())
         await store.until(lambda: len(store.repository) == 2)
-
-
-async def test_the_request_fails_if_the_log_format_allows_no_repair(monkeypatch):
-    async with storage() as store:
-        await back_up_in_the_future(store, monkeypatch, YEAR)
-        monkeypatch.setattr(store.world.leader.server.core, "log_format", lambda: 13)
-        with pytest.raises(InvalidRequestError, match="cluster finalize"):
-            await store.world.call(backups.RUN, calls.Write())
 
 
 async def test_a_drain_that_began_in_the_future_reaches_its_deadline():

@@ -165,10 +165,15 @@ async def test_an_older_client_gets_no_instances_of_a_protected_site():
 
 
 async def test_a_route_that_an_upgrade_makes_translatable_waits_for_a_submission(monkeypatch):
+    def without_dialects(
+        state, job, namespace, _, may_read, translate=admission.with_translated_tags
+    ):
+        return translate(state, job, namespace, (), may_read)
+
     async with running(ingress_tags=TRAEFIK) as world:
         node, job = await world.node(), tagged_job("web", *TAGS, USE)
-        with monkeypatch.context() as unfinalized:
-            unfinalized.setattr(admission, "MIDDLEWARE_FORMAT", 99)
+        with monkeypatch.context() as older:
+            older.setattr(admission, "with_translated_tags", without_dialects)
             await world.register(job | {"TraefikTagsVersion": 2})
         await define(world, "sso", OFFICE)
         await register_instances(world, node)

@@ -66,23 +66,6 @@ async def test_invalid_blocks_are_rejected():
             await rejected(world, job, reason)
 
 
-async def test_middleware_blocks_a_stacks_routes_until_the_upgrade_is_finalized():
-    job = routed_job(HostNames=[HOST], Paths=["/admin"], Middleware=[{"Use": ["sso"]}])
-    services = job["TaskGroups"][0]["Services"]
-    services.append({**services[0], "Name": "public", "Ingress": {"HostNames": [HOST]}})
-    async with running(log_formats=(1, 10)) as world:
-        node = await world.node()
-        await rejected(world, job, "requires log format 11")
-        reply = await world.register(job | {"Meta": {"nomadpy_stack": "shop"}})
-        assert "the routes are blocked" in reply["Warnings"]
-        assert not (await table(world, node)).routes
-
-
-async def test_the_block_needs_a_finalized_upgrade():
-    async with running(log_formats=(1, 9)) as world:
-        await rejected(world, routed_job(HostNames=[HOST]), "ingress block requires log format 10")
-
-
 async def test_a_host_belongs_to_one_namespace_and_a_path_to_one_service():
     async with running(ingress_tags=BOTH) as world:
         await create_namespace(world, "other")
@@ -246,8 +229,6 @@ async def test_a_second_service_block_cannot_point_a_route_at_another_address(na
 async def test_backends_are_verified_or_get_no_requests():
     pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
     block = {"HostNames": [HOST], "Protocol": "https", "BackendCA": pem}
-    async with running(log_formats=(1, 11)) as world:
-        await rejected(world, routed_job(**block), "backend_ca requires log format 12")
     async with running() as world:
         for change, reason in (
             ({"Protocol": "http"}, "requires protocol"),

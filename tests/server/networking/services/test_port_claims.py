@@ -289,14 +289,10 @@ async def test_malformed_rules_are_rejected():
                 await apply(world, host_name_configuration=ClaimRules(denied=[entry]))
 
 
-@pytest.mark.parametrize("log_format", [9, 10])
-async def test_rules_are_written_and_replicated_only_once_all_servers_know_them(log_format):
+async def test_rules_are_replicated_to_other_regions():
     rules = ClaimRules(allowed=["80"])
-    async with running(log_formats=(1, log_format)) as world:
+    async with running() as world:
         rows = SharedRows(namespaces=[Namespace(name="team", port_configuration=rules)])
         shared = Shared(cluster_id="other", index=1, access_control=False, rows=rows)
         ((_, copy),) = compare(world.state, shared, "global", 0).put
-        assert copy.port_configuration == (rules if log_format == 10 else None)
-        if log_format == 9:
-            with pytest.raises(ValidationError, match="nomadpy cluster finalize"):
-                await apply(world, port_configuration=rules)
+        assert copy.port_configuration == rules

@@ -77,12 +77,6 @@ async def test_the_port_of_a_stopped_job_is_free() -> None:
             await world.register(proxied("web", 8080))
 
 
-async def test_older_servers_prevent_proxies() -> None:
-    async with running(log_formats=(1, 6)) as world:
-        with pytest.raises(ValidationError, match="service proxy block requires log format 7"):
-            await world.register(proxied("web", 8080))
-
-
 async def test_nodes_are_notified_only_of_changes() -> None:
     async with running() as world:
         node = await world.node()

@@ -51,13 +51,6 @@ async def test_a_disk_waits_while_its_controller_job_is_being_replaced():
         await w.writer()
 
 
-async def test_a_volume_without_a_controller_needs_a_finalized_upgrade():
-    async with csi_world(1, plugin="", log_formats=(1, 10)) as w:
-        await w.plugin(SHARED, "node")
-        with pytest.raises(DefiniteError, match="requires log format 11"):
-            await w.create("db", plugin_id=SHARED, method=csi.REGISTER)
-
-
 async def test_a_node_that_is_lost_during_a_slow_unmount_does_not_delay_the_move():
     async with csi_world() as w:
         first = await w.database()

@@ -11,7 +11,6 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.rpc.methods import jobs, operator
 from nomadpy.server.cluster.peers.log_format import LogFormats
-from nomadpy.server.workloads.job_admission import admission
 from nomadpy.simulator.csi.scenario import plugin_job
 from nomadpy.simulator.csi.storage import BLOCK, CSIClient, Storage
 from nomadpy.state.tables.csi import plugin_refs
@@ -57,7 +56,7 @@ class Upgrade:
 @pytest.fixture
 def format_9(monkeypatch):
     monkeypatch.setattr(LogFormats, "common", lambda _: 9)
-    monkeypatch.setattr(admission, "CSI_FORMAT", 9)
+    monkeypatch.setattr("nomadpy.fsm.formats.PREVIOUS", 9)
 
     @asynccontextmanager
     async def cluster():

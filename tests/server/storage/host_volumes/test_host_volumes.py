@@ -19,7 +19,6 @@ from nomadpy.models.nodes.host_volume import (
     TaskGroupHostVolumeClaim,
 )
 from nomadpy.models.nodes.node import (
-    FEATURES,
     FEATURES_ATTRIBUTE,
     DrainSpec,
     HostVolumeInfo,
@@ -674,16 +673,12 @@ async def test_group_can_move_after_its_claim_is_deleted() -> None:
         assert (row["VolumeID"], row["AllocID"]) == (second.id, alloc.id)
 
 
-@pytest.mark.parametrize(
-    ("log_format", "features", "reason"),
-    [(11, FEATURES, "requires log format 12"), (12, "", "must be upgraded")],
-)
-async def test_namespaces_share_a_name_only_after_an_upgrade(log_format, features, reason) -> None:
-    attributes = MKDIR | {FEATURES_ATTRIBUTE: features}
+async def test_namespaces_share_a_name_only_on_an_upgraded_node() -> None:
+    attributes = MKDIR | {FEATURES_ATTRIBUTE: ""}
     async with (
-        running(log_formats=(1, log_format)) as world,
+        running() as world,
         volume_node(world, attributes=attributes),
     ):
         await KVClient(world).namespace("b")
         await create(world, volume_request(namespace="b"), namespace="b")
-        assert reason in await rejection(world, volume_request())
+        assert "must be upgraded" in await rejection(world, volume_request())

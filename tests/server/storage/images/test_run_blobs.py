@@ -15,7 +15,6 @@ from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE
 from nomadpy.rpc.methods import run_files, runs
 from nomadpy.runtime.errors import ConflictError, NomadError, NotFoundError
 from nomadpy.server.storage.blob_store import VERIFY_S
-from nomadpy.state.engine.table import values
 from nomadpy.state.schema import RUN_BLOBS, RUNS
 from nomadpy.state.tables import run_files as run_file_tables
 from nomadpy.state.tables import run_limits
@@ -205,16 +204,6 @@ async def test_one_job_can_use_most_of_the_quota_but_leaves_room_for_another(
         assert await fill(cluster, kind, size) == accepted
         _, alloc = await start(cluster, b"input", job_id="other")
         await store(cluster, alloc, b"stdout", is_stdout=True)
-
-
-async def test_files_have_no_owner_until_the_upgrade_is_finalized(tmp_path):
-    settings = {"run_files_limit_mb": 1, "log_formats": (1, 14)}
-    async with cluster_of(tmp_path, nodes=1, **settings) as cluster:
-        _, alloc = await start(cluster)
-        await store(cluster, alloc, b"stdout", is_stdout=True)
-        await store(cluster, alloc, bytes(1_000_000))
-        for row in values(cluster.world.state.rows(RUN_BLOBS)):
-            assert len(msgspec.to_builtins(row)) == 5
 
 
 async def test_a_job_gets_its_share_back_when_its_files_are_deleted(tmp_path):

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from nomadpy.agent.drivers.base import ExitResult
@@ -15,7 +14,6 @@ from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.errors import ValidationError
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.workloads.job_admission.newer_settings import without_interruption_policy
 from tests.support.server.server_world import job, running
 
 
@@ -146,9 +144,6 @@ async def test_the_policy_is_validated_applied_in_place_and_kept_out_of_older_lo
         await deploy(node)
         [alloc] = runs(world)
         assert interruptions.policy_of(alloc) == "recover"
-        older, [warning] = without_interruption_policy(alloc.job, 11)
-        assert b"OnInterruption" not in msgspec.json.encode(older)
-        assert "cluster finalize" in warning
         with pytest.raises(ValidationError, match="on_interruption must be"):
             await world.register(spec(policy="always"))
 

@@ -118,12 +118,6 @@ async def test_while_a_deployment_is_paused_nothing_starts() -> None:
         await world.until(lambda: latest(world).job_version == 1)
 
 
-async def test_servers_of_an_earlier_release_must_be_upgraded_first() -> None:
-    async with running(log_formats=(1, 6)) as world:
-        with pytest.raises(ValidationError, match="nomadpy cluster finalize"):
-            await world.register(spec())
-
-
 async def test_a_job_without_deployments_is_rejected() -> None:
     async with running() as world:
         with pytest.raises(

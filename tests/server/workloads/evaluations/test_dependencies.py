@@ -9,7 +9,7 @@ import pytest
 from nomadpy.models.calls import JobDeregister, JobDispatch, JobEvaluate, JobWrite
 from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.methods import jobs
-from nomadpy.runtime.errors import DefiniteError, ValidationError
+from nomadpy.runtime.errors import DefiniteError
 from tests.support.server.server_world import FakeNode, World, body, job, rolling, running
 
 
@@ -205,14 +205,6 @@ async def test_launches_of_a_periodic_job_wait_in_order() -> None:
         await world.register(batch("tick", Periodic=periodic | {"Enabled": False}))
 
 
-async def test_nothing_is_accepted_that_an_older_server_would_drop() -> None:
-    async with running(log_formats=(1, 6)) as world:
-        for spec in (batch("a", {"Job": "b"}), queued()):
-            with pytest.raises(DefiniteError, match="nomadpy cluster finalize"):
-                await world.register(spec)
-        await world.register(batch("a"))
-
-
 async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
     def site(version: int) -> dict[str, Any]:
         new_job = job("site", Update=rolling())
@@ -240,12 +232,3 @@ async def test_the_groups_of_a_service_start_and_are_updated_in_order() -> None:
                 )
 
             await world.sync_until([node], done)
-
-
-async def test_a_repeat_is_rejected_while_an_older_server_could_lead() -> None:
-    periodic = {"Specs": ["R/2026-01-01T00:00:00Z/P1D"], "SpecType": "cron", "Enabled": True}
-    async with running(log_formats=(1, 8)) as world:
-        with pytest.raises(ValidationError, match="repeating schedule requires log format 9"):
-            await world.register(batch("tick", Periodic=periodic))
-    async with running() as world:
-        await world.register(batch("tick", Periodic=periodic))

@@ -125,14 +125,6 @@ async def test_a_run_says_that_it_waits_for_its_turn_and_starts_when_the_other_i
         await world.until(lambda: live(fleet.nodes[0], run["RunJobID"]), seconds=2)
 
 
-async def test_the_oldest_run_goes_first_until_every_server_knows_about_turns():
-    async with running(log_formats=(1, 14)) as world:
-        fleet = await backlog(world, count=8)
-        await world.register(work("other", cpu=1000))
-        await fleet.finish(await fleet.submit(1, "other"))
-        assert job_of(fleet.started[-1]) == "other"
-
-
 @pytest.mark.parametrize("seed", range(6))
 async def test_jobs_never_all_yield_to_each_other_and_each_keeps_its_order(seed):
     rng = random.Random(seed)

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation, TaskState
-from nomadpy.models.allocations.lease import LEASES_FORMAT, Lease
+from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.calls import LeaseRequest
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, FENCING, Node
@@ -44,12 +44,10 @@ def lease(name="a", **fields):
     return replace(held, **fields)
 
 
-def state(*rows, node=NODE, log_format=LEASES_FORMAT):
+def state(*rows, node=NODE):
     allocs = {row.id: row for row in rows if isinstance(row, Allocation)}
     leases = {row.alloc_id: row for row in rows if isinstance(row, Lease)}
-    return SimpleNamespace(
-        alloc=allocs.get, node=lambda _: node, rows=lambda _: leases, log_format=lambda: log_format
-    )
+    return SimpleNamespace(alloc=allocs.get, node=lambda _: node, rows=lambda _: leases)
 
 
 @pytest.fixture(autouse=True)
@@ -163,7 +161,6 @@ class Leader:
         (state(alloc(), lease(stops_within_s=40)), "granted", []),
         (state(alloc(desired_status="stop"), lease()), "granted", []),
         (state(alloc(leased=False)), "granted", []),
-        (state(alloc(), log_format=LEASES_FORMAT - 1), "granted", []),
         (state(alloc(), lease("earlier")), "waiting", []),
         (state(alloc(desired_status="stop")), "revoked", []),
         (state(alloc(node_id="other")), "revoked", []),

@@ -69,15 +69,6 @@ async def test_a_job_without_services_is_failing_while_its_image_check_fails():
             assert "secret" not in health["Reason"]
 
 
-@pytest.mark.parametrize(("log_format", "strict"), [(10, None), (11, True)])
-async def test_check_settings_are_dropped_with_a_warning_until_finalization(log_format, strict):
-    async with running(log_formats=(1, log_format)) as world:
-        reply = await world.register(checked_job(Strict=True))
-        (group,) = world.state.job("default", "web").task_groups
-        assert group.services[0].checks[0].strict is strict
-        assert ("strict is ignored" in reply["Warnings"]) == (not strict)
-
-
 async def test_invalid_check_settings_are_rejected():
     async with running() as world:
         with pytest.raises(ValidationError, match=r"(?s)start_period cannot.*cannot be combined"):

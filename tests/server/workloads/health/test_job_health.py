@@ -90,9 +90,8 @@ async def test_a_restarted_task_counts_as_failing_until_it_has_run_for_a_minute(
         assert woken.index > first.index
 
 
-@pytest.mark.parametrize("log_format", [9, 10])
-async def test_a_blocking_query_wakes_when_only_the_health_changes(log_format: int) -> None:
-    async with running(log_formats=(1, log_format)) as world:
+async def test_a_blocking_query_wakes_when_only_the_health_changes() -> None:
+    async with running() as world:
         node = await started(world, job())
         first = await world.read(jobs.HEALTH, "web")
         listed = await world.get(jobs.LIST)
@@ -108,7 +107,7 @@ async def test_a_blocking_query_wakes_when_only_the_health_changes(log_format: i
         assert (await world.get(jobs.LIST))[0]["Health"]["Reason"] == EXITED
         graph = await world.get(jobs.GRAPH, flags={"job": "web"})
         assert graph["Nodes"][0]["Health"]["Reason"] == EXITED
-        assert len(world.state.rows(schema.JOB_HEALTH)) == (log_format == 10)
+        assert len(world.state.rows(schema.JOB_HEALTH)) == 1
 
 
 async def test_a_crash_loop_stays_failing_since_its_start_across_reschedules() -> None:

@@ -48,13 +48,10 @@ async def test_a_task_that_cannot_be_resized_gets_a_warning(fields, reason):
         assert reason in await submit(world, with_task(Resources={"Resize": "in-place"}, **fields))
 
 
-async def test_resize_needs_a_known_value_and_a_finalized_upgrade():
+async def test_resize_needs_a_known_value():
     async with running() as world:
         with pytest.raises(ValidationError, match='resize must be "in-place" or "replace"'):
             await submit(world, with_task(Resources={"Resize": "yes"}))
-    async with running(log_formats=(1, 14)) as world:
-        with pytest.raises(ValidationError, match="resize requires log format 15"):
-            await submit(world, with_task(Resources={"Resize": "in-place"}))
 
 
 async def test_preserving_resources_still_takes_the_new_resize_setting():

@@ -248,11 +248,3 @@ async def test_too_many_unsent_notices_reject_runs_and_none_is_lost(monkeypatch,
         assert notified == {run["ID"] for run in accepted}
         await world.until(lambda: is_archived(world, accepted[0]))
         await submit(world)
-
-
-async def test_nothing_is_archived_before_the_upgrade_is_finalized():
-    async with running(log_formats=(1, 14)) as world:
-        await world.register(work())
-        first, *_ = await flood(world)
-        assert world.state.run(first["ID"]) is None
-        assert not len(world.state.rows(RUN_SEGMENTS))

@@ -6,7 +6,7 @@ import pytest
 
 from nomadpy.models.calls import Read, Write
 from nomadpy.rpc.methods import runs
-from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NotFoundError
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.state.tables import run_limits
 from tests.support.server.run_world import exit_with, finish, live, placed, submit, work
 from tests.support.server.server_world import SECOND, body, running
@@ -96,12 +96,3 @@ async def test_one_job_cannot_fill_the_queue_of_its_namespace(monkeypatch):
         answers = [await asyncio.gather(submit(world), return_exceptions=True) for _ in range(12)]
         assert answers[-1][0].status == 429
         assert (await submit(world, "quiet"))["State"] == "queued"
-
-
-async def test_deadlines_and_bulk_cancellation_wait_for_the_upgrade():
-    async with running(log_formats=(1, 14)) as world:
-        await world.register(work())
-        with pytest.raises(DefiniteError, match="cluster finalize"):
-            await submit(world, start_within=SECOND)
-        with pytest.raises(DefiniteError, match="cluster finalize"):
-            await cancel_all(world)

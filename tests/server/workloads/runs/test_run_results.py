@@ -9,7 +9,6 @@ from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.errors import DefiniteError, NotFoundError
 from nomadpy.server.workloads.garbage_collection.collector import Garbage
-from nomadpy.state.schema import RUNS
 from nomadpy.state.tables import run_limits
 from tests.support.server.alert_world import advance_clocks
 from tests.support.server.run_world import (
@@ -224,15 +223,3 @@ async def test_a_flood_of_canceled_runs_leaves_only_the_jobs_that_have_results(m
         children = {job.id for job in world.state.jobs_by_parent("default", "work")}
         assert children == {*with_results, dispatched["DispatchedJobID"]}
         assert {evaluation.job_id for evaluation in world.state.evals()} <= children
-
-
-async def test_nothing_is_recorded_before_the_upgrade_is_finalized():
-    async with running(log_formats=(1, 13)) as world:
-        node = await world.node()
-        await world.register(batch("once"))
-        await exit_with(node, *await placed(node))
-        assert not len(world.state.rows(RUNS))
-        assert (await world.get(jobs.HEALTH, "once"))["State"] == "succeeded"
-        for request in (submit(world), world.register(work(RunPolicy={"MaxCount": 2}))):
-            with pytest.raises(DefiniteError, match="cluster finalize"):
-                await request

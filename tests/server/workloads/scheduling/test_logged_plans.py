@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from nomadpy.fsm.codec import decode_entry
 from nomadpy.fsm.commands import Command, PackedPlans, PlanResults
 from nomadpy.raft.pysyncobj_seam import REGULAR
@@ -20,14 +18,13 @@ def logged_plans(world: World) -> list[Command]:
     return [command for command in commands if isinstance(command, PlanResults | PackedPlans)]
 
 
-@pytest.mark.parametrize(("highest", "form"), [(2, PlanResults), (3, PackedPlans)])
-async def test_plans_are_packed_from_log_format_3(highest: int, form: type[Command]) -> None:
-    async with running(servers=3, log_formats=(1, highest)) as world:
+async def test_plans_are_logged_in_their_packed_form() -> None:
+    async with running(servers=3) as world:
         await world.node()
         response = await world.register(job(count=3, cpu=10))
         await world.evaluated(response["EvalID"])
         (written,) = logged_plans(world)
-        assert type(written) is form
+        assert type(written) is PackedPlans
         await world.caught_up()
         sums = {server.process.state_machine.checksum() for server in world.servers}
         assert len(sums) == 1

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.nodes.outside_load import OUTSIDE_LOAD_ATTRIBUTE, OVERLOADED_ATTRIBUTE
 from nomadpy.models.scheduling.what_if import RebalanceRequest
 from nomadpy.rpc.methods import jobs, nodes, operator, scheduler
-from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.server.server_world import body, job, running
 
 LOADED = {OUTSIDE_LOAD_ATTRIBUTE: "cpu=0,memory=999999,disk=0", OVERLOADED_ATTRIBUTE: "memory"}
@@ -50,24 +47,3 @@ async def test_plan_warns_of_an_overload_unless_the_setting_is_off() -> None:
             operator.SET_SCHEDULER_CONFIGURATION, calls.SchedulerConfigWrite(config=config)
         )
         assert "lacks free memory" not in await warnings()
-
-
-async def test_unfinalized_cluster_stores_neither_the_setting_nor_a_target() -> None:
-    async with running(log_formats=(1, 14), scheduler_algorithm="spread") as world:
-        config = SchedulerConfiguration(ignore_outside_load=True)
-        with pytest.raises(InvalidRequestError, match="requires log format 15"):
-            await world.call(
-                operator.SET_SCHEDULER_CONFIGURATION, calls.SchedulerConfigWrite(config=config)
-            )
-        first = await world.node("n0")
-        for name in "ab":
-            await world.register(job(name, cpu=400))
-        await world.sync_until(
-            [first], lambda: [a.client_status for a in first.wanted()] == ["running"] * 2
-        )
-        await world.node("n1")
-        call = calls.Rebalance(request=RebalanceRequest(goal="spread"))
-        result = body(await world.call(scheduler.REBALANCE, call))
-        assert "requires log format 15" in result["Warning"]
-        (move,) = result["Moves"]
-        assert world.state.alloc(move["AllocID"]).desired_transition.target_node_id is None
