@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import shutil
 import sys
 from pathlib import Path
@@ -65,7 +64,7 @@ class TargetProcess:
             await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
         except OSError as error:
             # A target that exits takes its fault with it.
-            if os.path.exists(self._target):  # noqa: ASYNC240 - it is in /proc
+            if self._target.is_current():
                 self.error = str(error) or f"the fault's process timed out after {TIMEOUT_S:g}s"
             try:
                 await asyncio.to_thread(undo_recorded, self._directory)

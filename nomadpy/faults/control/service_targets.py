@@ -32,7 +32,7 @@ class Target(NamedTuple):
     path: str
     inode: int
 
-    def exists(self) -> bool:
+    def is_current(self) -> bool:
         """Whether the path still leads to this object."""
         return inode_of(self.path) == self.inode
 

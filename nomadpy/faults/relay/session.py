@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import sys
 from collections import Counter
 from typing import TYPE_CHECKING
@@ -103,7 +102,7 @@ async def _from_relay(relay: asyncio.StreamReader, stream: Stream) -> None:
 async def _watch(target: Target) -> None:
     while True:
         await asyncio.sleep(_POLL_S)
-        if not os.path.exists(target):  # noqa: ASYNC240 - it is in /proc
+        if not target.is_current():
             raise DefiniteError("the allocation's network is gone")
 
 
