@@ -67,6 +67,7 @@ from nomadpy.state.tables import (
     unchecked_plugins,
 )
 from nomadpy.state.tables.csi import restored_tables as restored_attachments
+from nomadpy.state.tables.operator import migrated
 
 log = logs.get(__name__)
 
@@ -241,6 +242,7 @@ class StateMachine:
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
         restored = Snapshot(index, _restored_tables(before, snapshot), indexes)
+        restored = migrated(restored, snapshot.log_format(), now_ns)
         restored = restored_tokens.keep_tokens(before, restored)
         restored = restored_locks.keep_holders(before, restored)
         restored = restored_work.keep_progress(before, restored, now_ns)

@@ -152,6 +152,13 @@ def check_soon(recorded: dict[str, Any], api: ApiClient) -> None:
     check(recorded, api_state(api))
 
 
+def apply_new_defaults(recorded: dict[str, Any]) -> None:
+    """Expect the changes that finalization makes."""
+    if scheduler := recorded.get("/v1/operator/scheduler/configuration"):
+        del scheduler["Index"]
+        scheduler["SchedulerConfig"]["MemoryOversubscriptionEnabled"] = True
+
+
 def test_data_directory_loads_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
     assert len(recorded) > 40
@@ -160,10 +167,7 @@ def test_data_directory_loads_without_loss(stored: Path) -> None:
         assert [n["ID"] for n in api.get("/v1/nodes")] == [node]
         check_soon(recorded, api)
         assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
-    if scheduler := recorded.get("/v1/operator/scheduler/configuration"):
-        # Finalization applies the new default.
-        del scheduler["Index"]
-        scheduler["SchedulerConfig"]["MemoryOversubscriptionEnabled"] = True
+    apply_new_defaults(recorded)
     # Repeat with the data that this version wrote.
     with running(stored / "data", token=token_of(recorded)) as api:
         check_soon(recorded, api)
@@ -225,6 +229,7 @@ def test_a_saved_snapshot_passes_verification(stored: Path) -> None:
 
 def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
+    apply_new_defaults(recorded)
     # Snapshots have no files of allocations or runs, and the new cluster keeps its own join credentials.
     not_restored = ("/v1/client/", "/output?", "/stdout", "/v1/cluster/")
     kept = {

@@ -10,6 +10,8 @@ from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerCon
 from nomadpy.models.nodes.volume_replica import DEFAULT_REPLICATION_FORMAT
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
+from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import ClusterMetadata
 from nomadpy.state.tables import host_volumes, unchecked_plugins
@@ -118,11 +120,27 @@ def raise_log_format(tx: Transaction, version: int) -> None:
     if existing.log_format < unchecked_plugins.MARK_FORMAT <= version:
         unchecked_plugins.mark(tx)
     tx.put(schema.CLUSTER, schema.ONLY, msgspec.structs.replace(existing, log_format=version))
-    if existing.log_format < BOUND_VOLUMES_FORMAT <= version:
+    _migrate(tx, existing.log_format)
+
+
+def migrated(restored: Snapshot, saved_format: int, now_ns: int) -> Snapshot:
+    """Return a restored state with the changes that finalization has made since its snapshot's format."""
+    if saved_format >= restored.log_format():
+        return restored
+    store = StateStore()
+    store.replace(Snapshot(restored.index - 1, restored.tables, restored.table_indexes))
+    with store.transaction(restored.index, now_ns) as tx:
+        _migrate(tx, saved_format)
+    return store.snapshot()
+
+
+def _migrate(tx: Transaction, before: int) -> None:
+    version = tx.log_format()
+    if before < BOUND_VOLUMES_FORMAT <= version:
         host_volumes.claim_for_running(tx)
-    if existing.log_format < DEFAULT_REPLICATION_FORMAT <= version:
+    if before < DEFAULT_REPLICATION_FORMAT <= version:
         host_volumes.replicate_existing(tx)
-    if existing.log_format < _OVERSUBSCRIPTION_FORMAT <= version:
+    if before < _OVERSUBSCRIPTION_FORMAT <= version:
         _enable_oversubscription(tx)
 
 
