@@ -14,6 +14,8 @@ import msgspec
 import psutil
 
 from jepsen_style import generator
+from jepsen_style.checkers.fault_effects import UNVERIFIED, meets
+from jepsen_style.checkers.recovery import UNHEALED
 from jepsen_style.cluster import Cluster, OwnCluster
 from jepsen_style.fixtures.lab_hosts import LabHosts
 from jepsen_style.fixtures.managed_cluster import ManagedCa, ManagedCluster
@@ -28,8 +30,6 @@ from jepsen_style.undo import UndoList
 from jepsen_style.workload.on_agents import OnAgents
 from jepsen_style.workload.registry import WORKLOADS
 from nomadpy.demo.client import until
-from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, meets
-from nomadpy.faults.checkers.cluster.recovery import UNHEALED
 from nomadpy.faults.history import NEMESIS, OBSERVER, SCALES, Kind, Op, Recorder
 from nomadpy.faults.schedule import GRACE_S, Step, chance, one_of_each, schedule
 from nomadpy.faults.workloads.base import Reads, Workload

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import msgspec
 
+from jepsen_style.checkers.recovery import Longest
 from jepsen_style.reports.report import Verdicts
-from nomadpy.faults.checkers.cluster.recovery import Longest
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.workloads.base import Reads
 

@@ -11,6 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from jepsen_style import generator
+from jepsen_style.checkers.fault_effects import UNVERIFIED, check_fault_effects, meets
+from jepsen_style.checkers.logs import check_logs
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures import release
 from jepsen_style.fixtures.base import Fixture
@@ -23,8 +25,6 @@ from jepsen_style.reports.analysis import judge
 from jepsen_style.runner import Options, Run, steps_of
 
 from nomadpy.faults import task_processes
-from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED, check_fault_effects, meets
-from nomadpy.faults.checkers.cluster.logs import check_logs
 from nomadpy.faults.history import FOREVER, NEMESIS, Op, Recorder, read_history
 from nomadpy.faults.schedule import GRACE_S, Step, schedule
 from nomadpy.runtime.entropy import Entropy, SeededEntropy

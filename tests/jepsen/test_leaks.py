@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 
 import pytest
+from jepsen_style.checkers.leaks import Remains
 from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.stack import is_volume_metadata
 
-from nomadpy.faults.checkers.cluster.leaks import Remains
 from nomadpy.faults.workloads.base import Request
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from jepsen_style.checkers.performance import failures
 from jepsen_style.reports import charts
 from jepsen_style.reports.analysis import judge
 from jepsen_style.reports.report import write_index, write_report
@@ -21,7 +22,6 @@ from jepsen_style.reports.serve import MAX_AT_ONCE, Store
 from jepsen_style.runner import Options, Run
 
 from nomadpy.demo.client import until
-from nomadpy.faults.checkers.cluster.performance import failures
 from nomadpy.faults.checkers.register import check_register
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import OBSERVER, Op

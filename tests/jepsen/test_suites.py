@@ -7,13 +7,13 @@ from pathlib import Path
 
 import msgspec
 from jepsen_style import cli, mutations, suites
+from jepsen_style.checkers.fault_effects import meets
+from jepsen_style.checkers.recovery import Longest
 from jepsen_style.nemesis.registry import NEMESES, expand, may_overlap
 from jepsen_style.packages import packages_for
 from jepsen_style.runner import Options, enough_s, needs, steps_of
 from jepsen_style.workload.registry import WORKLOADS
 
-from nomadpy.faults.checkers.cluster.fault_effects import meets
-from nomadpy.faults.checkers.cluster.recovery import Longest
 from nomadpy.faults.checkers.result import Result
 
 

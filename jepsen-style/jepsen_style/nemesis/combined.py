@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
+from jepsen_style.checkers.fault_effects import UNVERIFIED
 from jepsen_style.nemesis.base import (
     Nemesis,
     NothingToStrikeError,
     RecoverableError,
     VerificationError,
 )
-from nomadpy.faults.checkers.cluster.fault_effects import UNVERIFIED
 from nomadpy.faults.schedule import Step, chance
 
 COMBINED = "combined"

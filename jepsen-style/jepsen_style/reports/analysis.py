@@ -6,16 +6,16 @@ from pathlib import Path
 
 import msgspec
 
+from jepsen_style.checkers.fault_effects import TOO_SHORT, check_fault_effects
+from jepsen_style.checkers.logs import check_logs
+from jepsen_style.checkers.performance import check_liveness, check_perf, failures
+from jepsen_style.checkers.recovery import check_recovery
+from jepsen_style.checkers.stalls import check_stalls
 from jepsen_style.reports import overview, report
 from jepsen_style.runner import Run, Say, enough_s
 from jepsen_style.suites import proof_of
 from jepsen_style.workload.registry import WORKLOADS
 from jepsen_style.workload.soak import Soak
-from nomadpy.faults.checkers.cluster.fault_effects import TOO_SHORT, check_fault_effects
-from nomadpy.faults.checkers.cluster.logs import check_logs
-from nomadpy.faults.checkers.cluster.performance import check_liveness, check_perf, failures
-from nomadpy.faults.checkers.cluster.recovery import check_recovery
-from nomadpy.faults.checkers.cluster.stalls import check_stalls
 from nomadpy.faults.checkers.result import VERDICTS, Result, worst
 from nomadpy.faults.history import History, read_history
 from nomadpy.faults.reports.statistics import faults

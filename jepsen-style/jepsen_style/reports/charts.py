@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from html import escape
 from typing import Any
 
-from nomadpy.faults.checkers.cluster.performance import AWAY, is_write, longest_outage
+from jepsen_style.checkers.performance import AWAY, is_write, longest_outage
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import OBSERVER, SCALES, Call, History
 from nomadpy.faults.reports.charts import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
 
-from nomadpy.faults.checkers.cluster.performance import Failures
+from jepsen_style.checkers.performance import Failures
 from nomadpy.faults.checkers.result import Result
 
 PROMISES = {

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import msgspec
 
+from jepsen_style.checkers.performance import failures, is_write
+from jepsen_style.checkers.recovery import Longest, by_nemesis, outages
 from jepsen_style.nemesis.combined import COMBINED
 from jepsen_style.reports import charts, overview
 from jepsen_style.runner import CLOCK, Run
-from nomadpy.faults.checkers.cluster.performance import failures, is_write
-from nomadpy.faults.checkers.cluster.recovery import Longest, by_nemesis, outages
 from nomadpy.faults.checkers.result import VERDICTS, Result, worst
 from nomadpy.faults.history import SCALES, History
 from nomadpy.faults.reports.charts import Axis, fault_lanes, latency, quantiles

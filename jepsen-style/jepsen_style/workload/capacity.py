@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from jepsen_style.checkers.capacity import Has, State, Takes, check_capacity
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents, is_over
-from nomadpy.faults.checkers.cluster.capacity import Has, State, Takes, check_capacity
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.workloads.base import Outcome, Reads, Request

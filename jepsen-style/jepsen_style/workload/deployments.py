@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from jepsen_style.checkers import deployments
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES, SLEEP, OnAgents
 from jepsen_style.workload.survive import NEVER_AGAIN
-from nomadpy.faults.checkers.cluster import deployments
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.workloads.base import Outcome, Reads, Request

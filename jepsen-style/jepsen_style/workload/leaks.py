@@ -9,12 +9,12 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from jepsen_style.checkers.leaks import Remains, check_leaks
 from jepsen_style.fixtures.network import Hosts
 from jepsen_style.host_objects import objects_of
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents
 from nomadpy.agent.network.settings import PACKAGED
 from nomadpy.demo.leftovers import processes_of
-from nomadpy.faults.checkers.cluster.leaks import Remains, check_leaks
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.task_processes import open_files

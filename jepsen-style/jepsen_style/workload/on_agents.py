@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
+from jepsen_style.checkers.placement import Look, Row
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures.docker import PrivateDaemon
-from nomadpy.faults.checkers.cluster.placement import Look, Row
 from nomadpy.faults.task_processes import live_tasks
 from nomadpy.faults.workloads.base import CANARY, Outcome, Reads, Workload
 from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError

@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from jepsen_style.checkers.placement import Look, check_placement
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES, OnAgents
-from nomadpy.faults.checkers.cluster.placement import Look, check_placement
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.workloads.base import Outcome, Reads, Request

@@ -13,20 +13,20 @@ from typing import Any, ClassVar, TypeVar
 import msgspec
 import psutil
 
+from jepsen_style.checkers.convergence import (
+    ClusterState,
+    JobState,
+    check_convergence,
+    differences,
+)
+from jepsen_style.checkers.growth import check_rows, check_trend, rows_left
+from jepsen_style.checkers.job_writes import KEPT_S, check_job_writes
 from jepsen_style.fixtures.network import Hosts
 from jepsen_style.footprint import footprint
 from jepsen_style.workload import soak_site
 from jepsen_style.workload.leaks import BRIDGE, SHORT, Leaks
 from jepsen_style.workload.on_agents import PROXY_PORTS, QUICK_NODES
 from nomadpy.backups.encryption import BackupKeys, new_key, recipient_of
-from nomadpy.faults.checkers.cluster.convergence import (
-    ClusterState,
-    JobState,
-    check_convergence,
-    differences,
-)
-from nomadpy.faults.checkers.cluster.growth import check_rows, check_trend, rows_left
-from nomadpy.faults.checkers.cluster.job_writes import KEPT_S, check_job_writes
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.task_processes import live_tasks

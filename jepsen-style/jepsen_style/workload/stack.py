@@ -11,6 +11,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
+from jepsen_style.checkers.leaks import Remains, check_leaks
 from jepsen_style.fixtures.backups import Backups
 from jepsen_style.fixtures.bucket import Bucket
 from jepsen_style.fixtures.managed_cluster import TIMEOUT_S, ManagedCa, ManagedCluster
@@ -18,7 +19,6 @@ from jepsen_style.fixtures.postgres import postgres_programs
 from jepsen_style.workload.leaks import Leaks
 from jepsen_style.workload.ledger import _START, PostgresLedger
 from nomadpy.demo.client import until
-from nomadpy.faults.checkers.cluster.leaks import Remains, check_leaks
 from nomadpy.faults.checkers.ledger import check_ledger
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import SCALES, Call, History

@@ -8,10 +8,10 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from jepsen_style.checkers.task_survival import LAST, End, check_survive
 from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.fixtures.network import MovableHosts
 from jepsen_style.workload.on_agents import PROXY_PORTS, TERMINAL, OnAgents
-from nomadpy.faults.checkers.cluster.task_survival import LAST, End, check_survive
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.workloads.base import Outcome, Reads, Request

@@ -10,9 +10,9 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from jepsen_style.checkers.warm_runs import Execution, Listed, Seen, check_warm_runs
 from jepsen_style.workload.on_agents import QUICK_NODES, OnAgents
 from nomadpy.demo.client import until
-from nomadpy.faults.checkers.cluster.warm_runs import Execution, Listed, Seen, check_warm_runs
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from nomadpy.faults.workloads.base import Outcome, Reads, Request

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from jepsen_style.checkers.logs import check_logs
+from jepsen_style.checkers.performance import check_liveness, check_perf, longest_outage
 
 from nomadpy.faults.checkers.append import check_append
-from nomadpy.faults.checkers.cluster.logs import check_logs
-from nomadpy.faults.checkers.cluster.performance import check_liveness, check_perf, longest_outage
 from nomadpy.faults.checkers.counter import check_counter
 from nomadpy.faults.checkers.result import Result, worst
 from nomadpy.faults.checkers.set_full import check_set

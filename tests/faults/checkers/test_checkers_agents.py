@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 import pytest
+from jepsen_style.checkers import deployments
+from jepsen_style.checkers.capacity import Has, State, Takes, check_capacity
+from jepsen_style.checkers.leaks import Remains, check_leaks
+from jepsen_style.checkers.placement import Look, Row, check_placement, possible_counts
+from jepsen_style.checkers.task_survival import LAST, End, check_survive
 
-from nomadpy.faults.checkers.cluster import deployments
-from nomadpy.faults.checkers.cluster.capacity import Has, State, Takes, check_capacity
-from nomadpy.faults.checkers.cluster.leaks import Remains, check_leaks
-from nomadpy.faults.checkers.cluster.placement import Look, Row, check_placement, possible_counts
-from nomadpy.faults.checkers.cluster.task_survival import LAST, End, check_survive
 from nomadpy.faults.history import NEMESIS, History, Op
 from nomadpy.faults.task_processes import Live
 from tests.support.faults.histories import call, history

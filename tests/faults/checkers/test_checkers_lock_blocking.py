@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from jepsen_style.checkers.logs import CANARY, check_logs
 
 from nomadpy.faults.checkers.blocking import check_blocking
-from nomadpy.faults.checkers.cluster.logs import CANARY, check_logs
 from nomadpy.faults.checkers.lock import check_lock
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import OBSERVER, Op

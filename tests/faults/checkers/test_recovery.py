@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from jepsen_style.checkers.recovery import UNHEALED, by_nemesis, check_recovery, outages
 
-from nomadpy.faults.checkers.cluster.recovery import UNHEALED, by_nemesis, check_recovery, outages
 from nomadpy.faults.history import NEMESIS, OBSERVER, Op
 from tests.support.faults.histories import MS, call, event, history
 

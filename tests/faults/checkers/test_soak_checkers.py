@@ -10,16 +10,16 @@ from typing import Any
 
 import msgspec
 import pytest
+from jepsen_style.checkers.convergence import ClusterState, JobState, check_convergence
+from jepsen_style.checkers.growth import ALLOWED, check_rows, check_trend
+from jepsen_style.checkers.job_writes import check_job_writes
+from jepsen_style.checkers.logs import check_logs
+from jepsen_style.checkers.stalls import check_stalls
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.fixtures.network import free_subnet
 from jepsen_style.footprint import footprint
 from jepsen_style.nemesis.base import NothingToStrikeError, killable
 
-from nomadpy.faults.checkers.cluster.convergence import ClusterState, JobState, check_convergence
-from nomadpy.faults.checkers.cluster.growth import ALLOWED, check_rows, check_trend
-from nomadpy.faults.checkers.cluster.job_writes import check_job_writes
-from nomadpy.faults.checkers.cluster.logs import check_logs
-from nomadpy.faults.checkers.cluster.stalls import check_stalls
 from nomadpy.runtime.logs import TextFormatter
 from tests.support.faults.histories import call, history
 

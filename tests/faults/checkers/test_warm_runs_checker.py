@@ -2,9 +2,9 @@
 
 import msgspec
 import pytest
+from jepsen_style.checkers.warm_runs import Execution, Listed, Seen, check_warm_runs
 from msgspec.structs import replace
 
-from nomadpy.faults.checkers.cluster.warm_runs import Execution, Listed, Seen, check_warm_runs
 from tests.support.faults.histories import call, history
 
 DONE = Listed(key="k", id="r1", state="succeeded", is_finished=True, finish_ns=5)

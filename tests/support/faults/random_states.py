@@ -5,11 +5,12 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from nomadpy.faults.checkers.cluster.capacity import check_capacity
-from nomadpy.faults.checkers.cluster.deployments import ENDED, check_deployments
-from nomadpy.faults.checkers.cluster.leaks import MORE_FILES, Remains, check_leaks
-from nomadpy.faults.checkers.cluster.logs import CANARY, SIGNS, check_logs
-from nomadpy.faults.checkers.cluster.performance import check_liveness
+from jepsen_style.checkers.capacity import check_capacity
+from jepsen_style.checkers.deployments import ENDED, check_deployments
+from jepsen_style.checkers.leaks import MORE_FILES, Remains, check_leaks
+from jepsen_style.checkers.logs import CANARY, SIGNS, check_logs
+from jepsen_style.checkers.performance import check_liveness
+
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import History
 from tests.support.faults.random_histories import Entry, Subject, Timeline, pick

@@ -8,8 +8,9 @@ import itertools
 import random
 from typing import Any
 
-from nomadpy.faults.checkers.cluster.placement import STOP_S, check_placement
-from nomadpy.faults.checkers.cluster.task_survival import LAST, check_survive
+from jepsen_style.checkers.placement import STOP_S, check_placement
+from jepsen_style.checkers.task_survival import LAST, check_survive
+
 from tests.support.faults.random_histories import Entry, Subject, pick
 
 NODES = ("node-a", "node-b", "node-c")

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.faults.checkers.cluster.placement import Seen, at, looks
+from jepsen_style.checkers.placement import Seen, at, looks
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import Call, History, by_key
 from nomadpy.faults.reports.statistics import faults

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.faults.checkers.cluster.performance import is_write
+from jepsen_style.checkers.performance import is_write
 from nomadpy.faults.checkers.result import Result
 from nomadpy.faults.history import NEMESIS, OBSERVER, Call, History
 from nomadpy.faults.reports.statistics import faults
