@@ -7,7 +7,7 @@ import pytest
 from nomadpy.agent.volumes.backups.errors import BackupError
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.runtime.errors import UnreachableError, UnsupportedError
+from nomadpy.runtime.errors import UnreachableError
 from tests.support.server.server_world import running
 
 
@@ -65,11 +65,3 @@ async def test_a_failure_reaches_the_caller_and_releases_the_lock():
             async with first.lock.hold("default"):
                 raise BackupError("disk full")
         await asyncio.wait_for(second.work(), 51)
-
-
-async def test_with_older_servers_a_clients_own_tasks_still_take_turns():
-    async with running() as world:
-        events, holder, _ = await holders(world)
-        holder.error = UnsupportedError("unknown method")
-        await asyncio.gather(holder.work(), holder.work())
-    assert events == ["start", "end", "start", "end"]

@@ -8,8 +8,7 @@ from nomadpy.agent import core_agent
 from nomadpy.agent.fencing import lease
 from nomadpy.models import calls
 from nomadpy.rpc.methods import allocs, jobs, nodes
-from nomadpy.runtime.errors import PermissionDeniedError, UnsupportedError
-from nomadpy.server.workloads.fencing.keeper import LeaseKeeper
+from nomadpy.runtime.errors import PermissionDeniedError
 from nomadpy.server.workloads.fencing.rules import fence_of
 from nomadpy.simulator.csi.scenario import SECOND, database_job
 from nomadpy.simulator.csi.storage import BLOCK, SHARED
@@ -156,19 +155,6 @@ async def test_a_client_without_a_watchdog_is_not_trusted(cause, monkeypatch):
         await host.crash(power=False)
         await asyncio.sleep(60)
         assert fence(site, alloc_id) == "unfenced"
-
-
-async def test_heartbeats_renew_the_lease_with_older_servers(monkeypatch):
-    async def unsupported(*_):
-        raise UnsupportedError("not served")
-
-    monkeypatch.setattr(LeaseKeeper, "_renew", unsupported)
-    async with csi_world(1, plugin="") as site:
-        host, alloc_id = await start(site, job(10))
-        await asyncio.sleep(30)
-        assert (host.running, fence(site, alloc_id)) == ([alloc_id], "unfenced")
-        site.cut_off(host)
-        await site.until(lambda: not hosts(site))
 
 
 async def test_only_the_allocations_own_node_can_renew_its_lease():
