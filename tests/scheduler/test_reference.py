@@ -478,8 +478,9 @@ def test_volume_placements_match_the_reference(
 
 
 def decide(world: World, job: Job) -> Decision:
-    """The reference has no queue. tests/server/workloads/evaluations/test_backlog.py covers the capacity kept for waiting jobs."""
-    with mock.patch("nomadpy.scheduler.service_scheduler.kept_rooms", keep_nothing):
+    """The reference has no queue, and avoids no node. test_backlog.py and test_broken_nodes.py cover those."""
+    scheduler = "nomadpy.scheduler.service_scheduler"
+    with mock.patch.multiple(scheduler, kept_rooms=keep_nothing, avoidance_for=lambda *_: None):
         decision = world.decide(world.evaluation(job))
     check(world, job, decision)
     world.check_plan(decision)
