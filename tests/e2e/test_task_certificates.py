@@ -133,7 +133,7 @@ def shop(cluster: RealCluster) -> Json:
     network = {"Mode": "host", "DynamicPorts": [{"Label": "tls"}]}
     till = group(task, name="till", Networks=[network], Constraints=[on_node("client-1")])
     (alloc,) = cluster.run(job("shop", till))
-    assert cluster.wait_log(alloc, "ready", task="server") == f"ready {SHOP}\n"
+    assert cluster.wait_log(alloc, "\n", task="server") == f"ready {SHOP}\n"
     return cluster.alloc(alloc["ID"])
 
 

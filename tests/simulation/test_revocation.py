@@ -20,7 +20,6 @@ from nomadpy.runtime.errors import (
     ConflictError,
     ConnectionLostError,
     InvalidRequestError,
-    LogFormatError,
     NotFoundError,
     PermissionDeniedError,
 )
@@ -214,7 +213,7 @@ async def test_cluster_rebuilt_from_a_snapshot_keeps_and_lists_its_revocations(t
         assert [revocation.name for revocation in revocations(world.state)] == ["c0", "c1"]
 
 
-async def test_an_upgraded_cluster_records_nothing_and_revokes_nothing_until_it_is_finalized(
+async def test_a_cluster_with_migrated_data_records_and_revokes_certificates(
     tmp_path,
 ):
     world = TrustWorld(1, tmp_path, servers=1, clients=1)
@@ -226,12 +225,9 @@ async def test_an_upgraded_cluster_records_nothing_and_revokes_nothing_until_it_
         await world.store_ca()
         await server.upgrade()
         await asyncio.sleep(10)
-        with pytest.raises(LogFormatError):
-            await world.revoke("c0")
-        assert not list(agent_certificates(world.state))
-        await world.call(operator.FINALIZE, Write())
-        await asyncio.sleep(2)
+        assert list(agent_certificates(world.state))
         await world.revoke("c0")
+        assert [revocation.name for revocation in revocations(world.state)] == ["c0"]
     finally:
         await world.close()
 
