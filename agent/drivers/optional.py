@@ -1,8 +1,4 @@
-"""Create the drivers whose runtime most nodes lack: `java`, `podman` and `qemu`.
-
-An invalid plugin block disables only its driver. Earlier releases ignored these blocks, and an upgrade must not stop an
-agent.
-"""
+"""Create the drivers whose runtime most nodes lack: `java`, `podman` and `qemu`."""
 
 from __future__ import annotations
 
@@ -18,11 +14,8 @@ from nomadpy.agent.drivers.podman.config import PodmanPolicy
 from nomadpy.agent.drivers.podman.driver import PodmanDriver
 from nomadpy.agent.drivers.qemu.config import QemuPolicy
 from nomadpy.agent.drivers.qemu.driver import QemuDriver
-from nomadpy.agent.drivers.third_party import UnusableDriver
-from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
-
-log = logs.get(__name__)
+from nomadpy.runtime.errors import ConfigError
 
 PODMAN_PLUGIN = "nomad-driver-podman"
 """What Nomad calls the `podman` driver's plugin block."""
@@ -37,7 +30,10 @@ def build(
     for_exec: Mapping[str, Any],
     for_containers: Mapping[str, Any],
 ) -> dict[str, Driver]:
-    """Return the drivers whose name is not taken. for_exec, for_containers: arguments of ExecDriver and DockerDriver."""
+    """Return the drivers whose name is not taken. for_exec, for_containers: arguments of ExecDriver and DockerDriver.
+
+    Raises ConfigError for an invalid plugin block.
+    """
     blocks = {**plugins, "podman": podman_block(plugins)}
     factories: dict[str, Callable[[dict[str, Any]], Driver]] = {
         "java": lambda block: JavaDriver(clock, decode(block, JavaPolicy), sandbox, **for_exec),
@@ -51,8 +47,7 @@ def build(
         try:
             drivers[name] = make(dict(blocks.get(name, {})))
         except ValueError as error:
-            log.warning("driver disabled by an invalid plugin block", driver=name, error=str(error))
-            drivers[name] = UnusableDriver(name, f'plugin "{name}": {error}')
+            raise ConfigError(f'plugin "{name}": {error}') from error
     return drivers
 
 

@@ -24,7 +24,7 @@ from nomadpy.config.interfaces import network_interfaces
 from nomadpy.config.model import Config
 from nomadpy.config.read import ParsedSettings, read_settings
 from nomadpy.config.unused import unused_settings
-from nomadpy.config.validation import _reset_invalid, check, check_tls
+from nomadpy.config.validation import check, check_tls
 from nomadpy.hcl.config_parser import read_either
 from nomadpy.hcl.diagnostics import HclError
 from nomadpy.hcl.text_files import read_text
@@ -203,7 +203,6 @@ def _finish(parsed: ParsedSettings, *, dev: bool) -> Config:
     except msgspec.ValidationError as problem:
         raise ConfigError(f"the configuration is invalid: {problem}") from problem
     config = msgspec.structs.replace(config, dev_mode=dev, origins=parsed.origins)
-    config = _reset_invalid(config)
     check(config)
     return _complete(config)
 

@@ -86,13 +86,12 @@ class Config(Settings, frozen=True, kw_only=True):
 
     In `dev_mode`, state and directories are temporary. `origins` maps the dotted path of each
     explicit setting to "file:line", "-flag" or "-dev". `sources` holds the absolute paths of
-    the loaded files and directories. `warnings` lists the invalid values that were ignored.
+    the loaded files and directories.
     """
 
     dev_mode: bool = False
     origins: dict[str, str] = msgspec.field(default_factory=dict)
     sources: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
 
     @property
     def plugins(self) -> dict[str, dict[str, Any]]:

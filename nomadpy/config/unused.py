@@ -150,7 +150,7 @@ def unused_settings(config: Config) -> list[str]:
     """Return one line for each configured setting that has no effect, with its location and the
     reason.
     """
-    lines = list(config.warnings)
+    lines = []
     for path, origin in sorted((config.origins | _inner_origins(config)).items()):
         reason = _reason(path)
         if path in _FEDERATION_SETTINGS and not config.other_regions:

@@ -8,8 +8,6 @@ import re
 import shlex
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from nomadpy.config.addresses import is_loopback, listen_addresses, split_host_port
 from nomadpy.config.audit import audit_errors
 from nomadpy.config.autoscaler import autoscaler_errors
@@ -18,7 +16,9 @@ from nomadpy.config.devices import device_errors, plugin_errors
 from nomadpy.config.integrations.acme import acme_errors
 from nomadpy.config.integrations.consul import consul_errors
 from nomadpy.config.integrations.health_webhook import health_webhook_errors
+from nomadpy.config.integrations.identities import identity_errors
 from nomadpy.config.integrations.restic import volume_backups_errors
+from nomadpy.config.integrations.vault import vault_errors
 from nomadpy.config.keyring import keyring_errors
 from nomadpy.config.model import Config
 from nomadpy.config.observability import observability_errors
@@ -39,11 +39,9 @@ def check(config: Config) -> None:
     """Raise ConfigError that lists everything wrong with the configuration, each with file and line where known."""
     problems = _mode(config) + _names(config) + _server(config) + _client(config) + _ports(config)
     problems += _regions(config)
-    problems += (
-        f"{config.origin(path)}{path} {error}" for path, error in _ignorable_errors(config)
-    )
+    problems += (f"{config.origin(path)}{path} {error}" for path, error in _range_errors(config))
     problems += audit_errors(config)
-    problems += consul_errors(config)
+    problems += consul_errors(config) + vault_errors(config) + identity_errors(config)
     problems += keyring_errors(config) + snapshot_agent_errors(config)
     problems += [
         f"{config.origin(path)}{path} {error}"
@@ -64,20 +62,8 @@ def check(config: Config) -> None:
         )
 
 
-def _reset_invalid(config: Config) -> Config:
-    """Replace invalid values that a release ignored with their defaults, and record a warning for each."""
-    for path, error in list(_ignorable_errors(config)):
-        section, name = path.split(".")
-        block = getattr(config, section)
-        default = getattr(type(block)(), name)
-        warning = f"{config.origin(path)}{path} {error}; using the default, {default!r}"
-        changes = {section: replace(block, **{name: default})}
-        config = replace(config, **changes, warnings=(*config.warnings, warning))
-    return config
-
-
-def _ignorable_errors(config: Config) -> Iterator[tuple[str, str]]:
-    """Yield paths and errors. Security settings, such as `audit`, `artifact` and `host_network`, do not belong here."""
+def _range_errors(config: Config) -> Iterator[tuple[str, str]]:
+    """Yield paths and errors."""
     client = config.client
     if config.server.job_max_count < 0:
         yield "server.job_max_count", "must not be negative (0 means no limit)"

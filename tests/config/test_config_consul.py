@@ -43,15 +43,12 @@ def test_an_address_without_external_is_a_warning():
     assert warning.startswith("config.hcl:3: consul.address has no effect: set consul.external")
 
 
-def test_a_stale_block_warns_until_it_is_enabled_and_never_shows_values():
-    block = 'consul {\ntimeout = "hunter2"\nadress = "x"\n%s}'
-    warnings = "\n".join(unused_settings(load_text(BASE + block % "")))
+def test_mistakes_are_errors_that_never_show_values():
     with pytest.raises(ConfigError) as raised:
-        load_text(BASE + block % "external = true\n")
-    for text in (warnings, raised.value.message):
-        assert "consul.timeout must be a duration" in text
-        assert "no setting 'adress'" in text
-        assert "hunter2" not in text
+        load_text(BASE + 'consul {\ntimeout = "hunter2"\nadress = "x"\n}')
+    assert "config.hcl:4: consul.timeout must be a duration" in raised.value.message
+    assert "no setting 'adress'" in raised.value.message
+    assert "hunter2" not in raised.value.message
 
 
 def test_builtin_and_external_exclude_each_other():
@@ -72,13 +69,13 @@ def test_consul_and_vault_warnings_cite_the_line_of_their_setting():
     lines = [
         "consul {",
         '  Address = "10.0.0.1:8500"',
-        '  timeout = "soon"',
+        '  timeout = "5s"',
         "}",
         'consul "eu" {}',
         "vault {",
         "  enabled = true",
         '  token = "x"',
-        '  adress = "x"',
+        '  namespace = "x"',
         "}",
         "vault {",
         '  name = "eu"',
@@ -90,10 +87,8 @@ def test_consul_and_vault_warnings_cite_the_line_of_their_setting():
     assert sorted(" ".join(warning.split()[:3]) for warning in warnings) == [
         "config.hcl:13: vault.eu.address has",
         "config.hcl:2: consul.address has",
-        "config.hcl:3: consul.timeout must",
         'config.hcl:5: consul "eu"',
         "config.hcl:8: vault.token has",
-        "config.hcl:9: vault has",
     ]
 
 

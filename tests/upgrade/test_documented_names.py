@@ -7,7 +7,9 @@ from importlib import import_module
 
 import pytest
 
-from nomadpy.config.load import load_text, unused_settings
+from nomadpy.agent.drivers import registry
+from nomadpy.config.load import load_text
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError
 from tests.support.docs.doc_blocks import ROOT
 
@@ -47,12 +49,9 @@ def test_documented_example_prints_its_comment():
         ("client", "bridge_network_subnet_ipv6", '"10.0.0.0/8"'),
     ],
 )
-def test_formerly_ignored_value_warns_and_uses_the_default(block, name, value):
-    config = load_text(f"{AGENT}{block} {{ {name} = {value} }}")
-    assert getattr(config, block) == getattr(load_text(AGENT), block)
-    (warning,) = unused_settings(config)
-    assert warning.startswith(f"config.hcl:3: {block}.{name} must")
-    assert "using the default" in warning
+def test_an_invalid_value_is_rejected_with_its_line(block, name, value):
+    with pytest.raises(ConfigError, match=rf"config\.hcl:3: {block}\.{name} must"):
+        load_text(f"{AGENT}{block} {{ {name} = {value} }}")
 
 
 @pytest.mark.parametrize(
@@ -61,3 +60,9 @@ def test_formerly_ignored_value_warns_and_uses_the_default(block, name, value):
 def test_invalid_security_setting_is_rejected(text):
     with pytest.raises(ConfigError, match=r"config\.hcl:3"):
         load_text(AGENT + text)
+
+
+@pytest.mark.parametrize("driver", ["java", "podman", "qemu"])
+def test_an_invalid_plugin_block_is_rejected(driver):
+    with pytest.raises(ConfigError, match=f'plugin "{driver}"'):
+        registry.build({driver: {"no_such_setting": 1}}, SystemClock())

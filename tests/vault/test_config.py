@@ -40,11 +40,6 @@ def test_only_dev_agents_are_built_in_by_default(text, dev, modes):
         ('address = "u:hush@vault:8200"', "must be a URL"),
         ('address = "http://[hush"', "must be a URL"),
         ('ca_file = "/gone.pem"', "'/gone.pem' does not exist"),
-        ('tls_skip_verify = "hush"', "must be true or false"),
-        ('adress = "hush"', "address"),
-        ("namespace { a = 1 }", "must be a string"),
-        ("mount = 3", "must be a block"),
-        ('mount "kv" { version = 3 }', "must be 1 or 2"),
         ('mount "kv" { version = 1 }', "requires builtin"),
     ],
 )
@@ -54,6 +49,22 @@ def test_a_stale_block_loads_with_a_warning(setting, words):
     warnings = "\n".join(unused_settings(config))
     assert words in warnings
     assert "hush" not in warnings
+
+
+@pytest.mark.parametrize(
+    ("setting", "words"),
+    [
+        ('tls_skip_verify = "hush"', "must be true or false"),
+        ('adress = "hush"', "address"),
+        ("namespace { a = 1 }", "must be a string"),
+        ("mount = 3", "must be a block"),
+        ('mount "kv" { version = 3 }', "must be 1 or 2"),
+    ],
+)
+def test_an_invalid_setting_is_an_error_that_never_shows_its_value(setting, words):
+    with pytest.raises(ConfigError, match=words) as raised:
+        load(f"vault {{;enabled = true;{setting};}}")
+    assert "hush" not in raised.value.message
 
 
 def test_mounts_are_read_from_hcl_and_json():

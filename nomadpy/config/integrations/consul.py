@@ -1,7 +1,6 @@
 """The agent's `consul` block, which enables the built-in Consul API or connects to an existing Consul.
 
-`consul_of(config)` returns the effective settings. Nomad's own settings for this block were ignored by released versions, so they
-stay without effect, and mistakes in them stay warnings, until `external` or `builtin` is set.
+`consul_of(config)` returns the effective settings. Nomad's own settings for this block have no effect until `external` is set.
 """
 
 from __future__ import annotations
@@ -150,11 +149,10 @@ def anonymous_access(config: Config) -> frozenset[str]:
 
 
 def consul_errors(config: Config) -> list[str]:
-    """Return the errors in a block that enables a Consul feature."""
+    """Return the errors in the block. Settings conflict only if they enable something."""
     block, problems = _decoded(config)
     conflicts = list(_conflicts(block))
     if not (block.builtin or block.external):
-        problems = []
         conflicts = [
             pair for pair in conflicts if block.builtin_by_default and pair[0] in _BUILT_IN
         ]
@@ -163,10 +161,9 @@ def consul_errors(config: Config) -> list[str]:
 
 def consul_warnings(config: Config) -> list[str]:
     """Return one line for each part of the block that has no effect."""
-    block, problems = _decoded(config)
+    block, _ = _decoded(config)
     names = [name.lower() for name in config.consul.get("default", {})]
-    lines = [] if block.builtin or block.external else problems
-    lines += [
+    lines = [
         f'{setting_origin(config, "consul", label)}consul "{label}" has no effect: only one Consul cluster is supported'
         for label in config.consul
         if label != "default"
@@ -238,7 +235,6 @@ def _decoded(config: Config) -> tuple[Consul, list[str]]:
         if name.lower() not in {*_IGNORED_SETTINGS, *_IDENTITIES}
     }
     block, problems = decode_block(Consul, used, "consul", partial(_origin, config))
-    # Released versions accepted any value for this.
     hidden = any(
         name.lower() == "auto_advertise" and value in (False, "false")
         for name, value in raw.items()

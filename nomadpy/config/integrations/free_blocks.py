@@ -1,8 +1,4 @@
-"""Decode blocks that the file reader keeps as plain maps, such as `consul`.
-
-Released versions accepted anything in these blocks, so an invalid setting is reported to the caller instead of raised. The caller
-decides whether it is an error or a warning.
-"""
+"""Decode blocks that the file reader keeps as plain maps, such as `consul`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""How servers sign workload identities: the issuer, and the default identities for Vault and Consul.
-
-Released versions ignored these settings, so an invalid one produces a warning and does not stop the agent.
-"""
+"""How servers sign workload identities: the issuer, and the default identities for Vault and Consul."""
 
 from __future__ import annotations
 
@@ -39,13 +36,21 @@ def identity_settings(config: Config) -> IdentitySettings:
     return _read(config)[0]
 
 
-def identity_warnings(config: Config) -> list[str]:
-    """Return one line for each setting that is ignored or that verifiers are likely to reject."""
+def identity_errors(config: Config) -> list[str]:
+    """Return one line for each invalid setting. Only servers read them."""
     return _read(config)[1] if config.server.enabled else []
 
 
+def identity_warnings(config: Config) -> list[str]:
+    """Return one line for each setting that verifiers are likely to reject."""
+    if config.server.enabled and config.server.oidc_issuer.lower().startswith("http:"):
+        origin = config.origin("server.oidc_issuer")
+        return [f"{origin}server.oidc_issuer does not use https, which most OIDC consumers require"]
+    return []
+
+
 def _read(config: Config) -> tuple[IdentitySettings, list[str]]:
-    issuer, warnings = _issuer(config)
+    issuer, errors = _issuer(config)
 
     def default(block: str, cluster: str, name: str) -> DefaultIdentity | None:
         raw = getattr(config, block).get(cluster, {}).get(name)
@@ -56,7 +61,7 @@ def _read(config: Config) -> tuple[IdentitySettings, list[str]]:
         if not problems and not identity.aud:
             problems = [f'{block}.{name} requires aud, such as ["{block}.io"]']
         origin = setting_origin(config, block, cluster, name)
-        warnings.extend(f"{origin}{problem}; ignoring the block" for problem in problems)
+        errors.extend(origin + problem for problem in problems)
         return None if problems else identity
 
     vault = {
@@ -70,7 +75,7 @@ def _read(config: Config) -> tuple[IdentitySettings, list[str]]:
         consul_task=default("consul", "default", "task_identity"),
         consul_service=default("consul", "default", "service_identity"),
     )
-    return settings, warnings
+    return settings, errors
 
 
 def _issuer(config: Config) -> tuple[str, list[str]]:
@@ -84,8 +89,6 @@ def _issuer(config: Config) -> tuple[str, list[str]]:
         url = urlsplit("")
     if url.scheme not in ("http", "https") or not url.hostname or url.query or url.fragment:
         return "", [
-            f'{setting} has no effect: use a URL without a query or fragment, such as "https://nomad.example.org"'
+            f'{setting} must be a URL without a query or fragment, such as "https://nomad.example.org"'
         ]
-    if url.scheme == "http":
-        return issuer, [f"{setting} does not use https, which most OIDC consumers require"]
     return issuer, []

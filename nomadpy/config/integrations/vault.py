@@ -1,7 +1,4 @@
-"""The agent's `vault` blocks, which connect tasks to an existing Vault or serve its KV paths from variables.
-
-Released versions ignored these blocks, so nothing in them is an error: an invalid setting is skipped with a warning.
-"""
+"""The agent's `vault` blocks, which connect tasks to an existing Vault or serve its KV paths from variables."""
 
 from __future__ import annotations
 
@@ -65,12 +62,16 @@ def vault_clusters(config: Config) -> dict[str, VaultCluster]:
     return {cluster.name: cluster for cluster in clusters if cluster.builtin or cluster.enabled}
 
 
+def vault_errors(config: Config) -> list[str]:
+    """Return one line for each setting that is unknown or has the wrong type."""
+    return [line for name, raw in config.vault.items() for line in _decoded(config, name, raw)[1]]
+
+
 def vault_warnings(config: Config) -> list[str]:
-    """Return one line for each setting that is invalid or has no effect."""
+    """Return one line for each setting that has no effect, or that keeps tasks from using a cluster."""
     lines: list[str] = []
     for name, raw in config.vault.items():
-        cluster, problems = _decoded(config, name, raw)
-        lines += problems
+        cluster, _ = _decoded(config, name, raw)
         lines += [
             f"{setting_origin(config, 'vault', name, setting)}{_path(name)}.{setting} {problem}"
             for setting, problem in _conflicts(cluster, {key.lower() for key in raw})

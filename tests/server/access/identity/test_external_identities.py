@@ -4,11 +4,11 @@ import jwt
 import pytest
 
 from nomadpy.config.integrations.identities import identity_settings
-from nomadpy.config.load import load_text, unused_settings
+from nomadpy.config.load import load_text
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.rpc.methods import allocs, keyring, namespaces
-from nomadpy.runtime.errors import NotFoundError
+from nomadpy.runtime.errors import ConfigError, NotFoundError
 from nomadpy.server.access.keyring.key_rotation import unused_keys
 from tests.support.server.server_world import body, job, running
 
@@ -194,15 +194,14 @@ async def test_discovery_needs_an_issuer():
 
 
 @pytest.mark.parametrize(
-    ("server", "blocks", "warning"),
+    ("server", "blocks", "error"),
     [
-        ('oidc_issuer = "nomad.example.org"', "", "oidc_issuer has no effect: use a URL"),
-        ('oidc_issuer = "https://[x"', "", "oidc_issuer has no effect: use a URL"),
+        ('oidc_issuer = "nomad.example.org"', "", "oidc_issuer must be a URL"),
+        ('oidc_issuer = "https://[x"', "", "oidc_issuer must be a URL"),
         ("", 'vault {\ndefault_identity { ttl = "1h" }\n}', "default_identity requires aud"),
         ("", 'consul {\ntask_identity { ttl = "soon" }\n}', "task_identity.ttl must be a duration"),
     ],
 )
-def test_an_invalid_setting_is_ignored_with_a_warning(server, blocks, warning):
-    config = load_text(SERVER % server + blocks)
-    assert identity_settings(config) == type(identity_settings(config))()
-    assert any(warning in line for line in unused_settings(config))
+def test_an_invalid_setting_is_rejected(server, blocks, error):
+    with pytest.raises(ConfigError, match=error):
+        load_text(SERVER % server + blocks)
