@@ -20,7 +20,7 @@ from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 
 
 class ConsulFeed:
-    """`known` is None until the servers have answered. Servers that are too old have no names."""
+    """`known` is None until the servers have answered."""
 
     def __init__(self, caller: Caller, proof: Callable[[], NodeProof], entropy: Entropy) -> None:
         self._caller = caller

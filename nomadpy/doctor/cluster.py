@@ -6,7 +6,6 @@ import email.utils
 import json
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from datetime import datetime
 from typing import Any, Protocol
 
 import msgspec
@@ -64,14 +63,6 @@ def check_cluster(get: Get, now_s: Callable[[], float]) -> Iterator[Finding]:
         # Autopilot reports an unhealthy cluster with status 429.
         if response.status in (200, 429) and (body := _json(response)) is not None:
             yield from check(body)
-        elif response.status == 404 and name == "network":
-            continue  # The agent is older than the cluster network.
-        elif (
-            response.status in (404, 501)
-            and name == "backups"
-            and (agent := get("/v1/agent/self")).status == 200
-        ):
-            yield from check_backups(_json(agent), now_s())
         elif response.status == 403:
             fix = f'Set NOMAD_TOKEN to a token with `{rule} {{ policy = "read" }}`.'
             yield Finding(name, "skip", f"Permission denied for {path}", fix)
@@ -98,7 +89,7 @@ def check_grants(get: Get) -> Iterator[Finding]:
             message = f'Stack "{grant.stack}" is granted {grant.access}: {effect_of(grant.access)}'
             fix = f"If it no longer needs that, run `nomadpy stack revoke -namespace={grant.namespace} {grant.stack} {shlex.quote(grant.access)}`."
             yield Finding("grants", "warn", message, fix)
-    elif response.status not in (404, 501):  # Older agents have no grants.
+    else:
         message = f"/v1/grants returned HTTP {response.status}"
         yield Finding("grants", "skip", message, "Run `nomadpy stack grants` for the reason.")
 
@@ -288,25 +279,6 @@ def check_backup_status(document: Mapping[str, Any]) -> list[Finding]:
             ". ".join([counts, *overview.warnings]),
         )
     ]
-
-
-def check_backups(agent: Mapping[str, Any], now_s: float) -> list[Finding]:
-    """Interpret /v1/agent/self, for an agent without /v1/backup. Only a server has something to report."""
-    stats = agent["stats"].get("snapshot_agent")
-    if stats is None:
-        return [NO_BACKUPS] if "nomad" in agent["stats"] else []
-    if stats["last_error"]:
-        fix = f"Make sure that the server can write to {stats['path']}."
-        return [Finding("backups", "fail", f"The last snapshot failed: {stats['last_error']}", fix)]
-    if not stats["last_snapshot_at"]:
-        message = f"The leader saves a snapshot to {stats['path']} every {stats['interval']}"
-        return [Finding("backups", "ok", message)]
-    age_s = now_s - datetime.fromisoformat(stats["last_snapshot_at"]).timestamp()
-    message = f"This server's last snapshot is {max(age_s, 0) / 60:.0f} minutes old"
-    is_leader = agent["stats"]["nomad"]["leader"] == "true"
-    if is_leader and age_s > 2 * float(stats["interval"].removesuffix("s")) + 60:
-        return [Finding("backups", "warn", message, "Check the server's log.")]
-    return [Finding("backups", "ok", message)]
 
 
 def _check_skew(date: str, before_s: float, after_s: float) -> Iterator[Finding]:

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view
@@ -47,17 +47,10 @@ _PROJECT_FILES = ("Dockerfile", "compose.yaml", "compose.yml", "docker-compose.y
 
 def overview(client: Client, *, probe: bool = False) -> BackupOverview:
     """Return the policy, and everything that holds data. probe: also check that the bucket responds."""
-    try:
-        return view(
-            BackupOverview,
-            client.get(PATH, {"probe": probe or None}, doing="reading the backup status"),
-        )
-    except ApiError as error:
-        if error.code in (404, 501):
-            raise CliError(
-                "The cluster is too old for this command. Run: nomadpy cluster upgrade"
-            ) from error
-        raise
+    return view(
+        BackupOverview,
+        client.get(PATH, {"probe": probe or None}, doing="reading the backup status"),
+    )
 
 
 def configure(client: Client, change: BackupChange) -> BackupsEnabled:

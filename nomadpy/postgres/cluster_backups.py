@@ -7,7 +7,7 @@ import contextlib
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view
@@ -26,13 +26,7 @@ def is_relayed(database: Database) -> bool:
 
 def repository_of(client: Client, database: Database) -> DatabaseRepository | None:
     """Return its namespace's repository in the cluster's storage, or None if there is no such storage."""
-    try:
-        document = find(client, "/v1/backup/database", name=database.name)
-    except ApiError as error:
-        # During an upgrade, the leader may not know this request yet.
-        if error.code != 501:
-            raise
-        return None
+    document = find(client, "/v1/backup/database", name=database.name)
     return None if document is None else view(DatabaseRepository, document)
 
 

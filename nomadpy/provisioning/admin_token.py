@@ -12,7 +12,7 @@ from pathlib import Path
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.config.load import load
 from nomadpy.pki.admin_proof import proof_path
 from nomadpy.pki.pem import plain_pem
@@ -59,17 +59,6 @@ def _request(config_paths: list[str]) -> tuple[Context, str]:
         with contextlib.closing(Client(context.settings(), answer_s=60)) as client:
             request = {"Proof": secret, "User": os.environ.get("SUDO_USER") or getpass.getuser()}
             token = client.put("/v1/agent/admin-token", request, doing="creating the token")
-    except ApiError as error:
-        if error.code in (404, 501):
-            raise CliError(
-                "This server or the leader runs a version without `context admin`. Upgrade and restart them, "
-                "or run `nomadpy acl bootstrap` and follow its instructions."
-            ) from error
-        raise
-    except CliError as error:
-        raise CliError(
-            f"{str(error).splitlines()[0]}\nCheck `systemctl status nomadpy`, or use another server."
-        ) from error
     finally:
         proof.unlink(missing_ok=True)
     address = f"{context.address.partition(':')[0]}://{agent['advertised']}"

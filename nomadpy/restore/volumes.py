@@ -237,7 +237,7 @@ def back_up_together(client: Client, parts: list[Part]) -> dict[str, str]:
             client, parts[0], "backup", **{"with": ",".join(part.id for part in parts[1:_MAX_SET])}
         )
     for part in parts[1:]:
-        # An older server starts only the first.
+        # A set has only so many members.
         if not read(client, part).is_busy:
             start(client, part, "backup")
     backup_ids = {}

@@ -189,25 +189,6 @@ def test_cluster_problems_are_named_and_missing_permissions_skip_a_check():
     assert list(cluster.check_cluster(get, lambda: NOW_S))[-1][:2] == ("leader", "fail")
 
 
-@pytest.mark.parametrize(
-    ("stats", "status"),
-    [
-        ({"last_snapshot_at": "2027-01-15T07:30:00.123456789Z"}, "ok"),
-        ({"last_snapshot_at": "2027-01-15T01:00:00Z"}, "warn"),
-        ({"last_error": "No space left on device"}, "fail"),
-    ],
-)
-def test_failed_and_overdue_backups_are_reported(stats, status):
-    known = {"interval": "3600s", "path": "/b", "last_error": "", **stats}
-    agent = {"stats": {"snapshot_agent": known, "nomad": {"leader": "true"}}}
-    assert cluster.check_backups(agent, NOW_S)[0].status == status
-
-
-def test_a_server_that_has_not_loaded_its_snapshot_settings_still_has_no_backups():
-    assert cluster.check_backups({"stats": {"nomad": {}}}, NOW_S)[0].status == "warn"
-    assert cluster.check_backups({"stats": {"client": {}}}, NOW_S) == []
-
-
 def test_a_broken_configuration_fails_with_its_file_and_line(capsys, tmp_path):
     (tmp_path / "a.hcl").write_text("servr {}\n")
     words = ("-json", "-config", str(tmp_path), "-address", f"unix://{tmp_path}/none")

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 from nomadpy.api_client.client import Client, Query
-from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view
 from nomadpy.models.network.requests import MAX_LISTED, RequestFigures, RequestList
@@ -55,12 +54,4 @@ def follow_requests(
 
 def _get(client: Client, path: str, routes: RouteSelection, query: Query) -> Any:
     repeated = urlencode({"job": routes.jobs, "service": routes.services}, doseq=True)
-    try:
-        return client.get(f"{path}?{repeated}".rstrip("?"), query, doing="querying requests")
-    except ApiError as error:
-        if error.code not in (404, 501):
-            raise
-        raise CliError(
-            "This cluster's version does not report requests. Run `nomadpy cluster upgrade`, "
-            "or see totals with `nomadpy service usage`."
-        ) from error
+    return client.get(f"{path}?{repeated}".rstrip("?"), query, doing="querying requests")

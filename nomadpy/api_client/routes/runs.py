@@ -18,9 +18,6 @@ from nomadpy.models.jobs.run_outputs import RunLog, RunOutput
 
 T = TypeVar("T")
 
-_NO_JOB_IN_BODY = b"Request body is empty"
-"""An older agent takes an unknown route below a job for the ID of a job to register."""
-
 
 class _Canceled(Wire, frozen=True):
     canceled: int
@@ -106,10 +103,6 @@ def read_log(
     }
     response = client.raw("GET", f"{run_path(run_id)}/logs/next", query=query)
     doing = "following the stdout"
-    if response.status == 404 and not response.body:
-        raise ApiError(
-            404, "the agent's version cannot do this; upgrade it, or wait for the run", doing
-        )
     return _decode(client, response, RunLog, doing)
 
 
@@ -147,10 +140,6 @@ def cancel_runs(client: Client, job_id: str, *, state: str = "") -> int:
     """Start to stop all of a job's runs, or only those that are "queued", and return how many there were."""
     doing = "canceling the runs"
     response = client.raw("POST", f"{runs_path(job_id)}/cancel", query={"state": state or None})
-    if response.status == 400 and response.body == _NO_JOB_IN_BODY:
-        raise ApiError(
-            404, "the agent's version cannot do this; upgrade it, or cancel each run", doing
-        )
     return _decode(client, response, _Canceled, doing).canceled
 
 

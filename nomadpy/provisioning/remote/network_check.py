@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.views import view
 from nomadpy.config.addresses import is_any, split_host_port
 from nomadpy.doctor.findings import Finding
@@ -109,13 +109,8 @@ class NetworkCheck:
         self, connections: Connections, client: Client, members: Sequence[Member], version: str = ""
     ) -> None:
         """Add the servers and a sample of the clients. A cluster's only host may move if it runs `version`."""
-        try:
-            status = client.get("/v1/network/status", doing="querying the cluster network")
-            self._network = view(ClusterNetwork, status["Config"])
-        except ApiError as error:
-            if error.code != 404:  # Older servers have no cluster network.
-                raise
-            self._network = ClusterNetwork()
+        status = client.get("/v1/network/status", doing="querying the cluster network")
+        self._network = view(ClusterNetwork, status["Config"])
         servers = {row["ID"]: row["Address"] for row in inventory.cluster_status(client)["Servers"]}
         live = [member for member in members if member.is_up]
         known = {member_id for host in self._peers for member_id in host.ids}

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.views import view
 from nomadpy.models.cluster.hosts import HostAgent, HostSurvey
 from nomadpy.models.cluster.operator import ServerHealth
@@ -62,9 +61,4 @@ def _with_offline(
 
 
 def _agents(client: Client) -> Sequence[HostAgent]:
-    try:
-        return view(HostSurvey, client.get("/v1/cluster/hosts", doing="checking the hosts")).agents
-    except ApiError as error:
-        if error.code not in (404, 501):
-            raise
-        return []  # An upgrade must work on servers that lack this route.
+    return view(HostSurvey, client.get("/v1/cluster/hosts", doing="checking the hosts")).agents

@@ -29,8 +29,6 @@ from nomadpy.stacks.building.private_images import PrivateImages
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks
 
-_OLD_SERVERS = "the servers run an earlier version; run `nomadpy cluster upgrade`"
-
 
 class ImageRequest(NamedTuple):
     """A task's `image`. max_age_s: how old a pin can be before its tag is resolved again, or None for no limit."""
@@ -216,8 +214,7 @@ class Pinner:
                     "/v1/images/resolve", body, scope, doing="resolving image tags"
                 )
             except ApiError as error:
-                problem = _OLD_SERVERS if error.code in (404, 405, 501) else error.body.strip()
-                results += [TagResult(problem=problem) for _ in batch]
+                results += [TagResult(problem=error.body.strip()) for _ in batch]
             else:
                 results += views(TagResult, rows)
         for query, result in zip(queries, results, strict=False):

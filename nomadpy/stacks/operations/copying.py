@@ -76,12 +76,7 @@ def copy_files(
                 list(stream(client, alloc["ID"], task, [COPY_IN, remote[2], name], messages))
             client.report(one_line(f"Copied {source} to {destination} ({alloc['Name']})"))
     except (CommandError, OSError, tarfile.TarError) as error:
-        # An earlier agent looks for a program of that name.
-        is_old = str(error) in ("exit code 126", "exit code 127")
-        reason = (
-            "its host runs an earlier version; run `nomadpy cluster upgrade`" if is_old else error
-        )
-        raise CliError(one_line(f"Cannot copy {source} to {destination}: {reason}.")) from error
+        raise CliError(one_line(f"Cannot copy {source} to {destination}: {error}.")) from error
 
 
 def _touches_volume(service: Service, path: str) -> bool:

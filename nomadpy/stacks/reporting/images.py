@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client, escaped
-from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.views import views
 from nomadpy.local.docker_logins import has_docker_login
 from nomadpy.models.base import Wire
@@ -88,16 +87,7 @@ def read_images(
         f"/v1/images/stack/{escaped(stack)}",
         {"namespace": namespace, "check": check or None},
     )
-    try:
-        return views(ServiceImage, client.get(path, query, doing="reading the stack's images"))
-    except ApiError as error:
-        if error.code not in (404, 501):
-            raise
-        if check:
-            raise CliError(
-                "The servers are too old to check images. Run `nomadpy cluster upgrade`."
-            ) from error
-        return []
+    return views(ServiceImage, client.get(path, query, doing="reading the stack's images"))
 
 
 def check_private_images(images: Sequence[ServiceImage], jobs: Sequence[Job]) -> list[ServiceImage]:

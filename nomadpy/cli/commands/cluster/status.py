@@ -118,15 +118,7 @@ def finalize(call: Call) -> int:
     """Finalize."""
     from nomadpy.local import snapshot_keys
 
-    try:
-        result = call.client.put("/v1/cluster/finalize", doing="finalizing the upgrade")
-    except ApiError as error:
-        # A leader that runs an older version does not know the request, and cannot explain why.
-        if error.code not in (403, 409) and (waiting := _fetch(call)["Upgrade"]["WaitingFor"]):
-            raise CliError(
-                f"Cannot finalize: upgrade or start these servers first: {', '.join(waiting)}"
-            ) from error
-        raise
+    result = call.client.put("/v1/cluster/finalize", doing="finalizing the upgrade")
     before, after = result["PreviousLogFormat"], result["LogFormat"]
     is_formatted = call.formatted(result)
     with contextlib.suppress(CliError):  # `cluster status` tries again.

@@ -161,14 +161,7 @@ class _Reading:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield whole formatted lines. Raises CliError if the stream ends early."""
-        try:
-            yield from self._read()
-        except ApiError as error:
-            if error.code != 404 or error.body.strip():
-                raise
-            raise CliError(
-                "This agent does not support `job logs`. Upgrade it, or use `nomadpy alloc logs`."
-            ) from error
+        yield from self._read()
         if self._summary is None or (self._follow and not self.is_unknown):
             self._report_unreachable()
             raise CliError(

@@ -91,13 +91,6 @@ def test_missing_output_is_always_explained(logs, records, flags, status, messag
     assert message in err
 
 
-def test_an_agent_of_an_earlier_version_is_named_as_the_cause(capsys, monkeypatch):
-    with fake_agent({}, monkeypatch):
-        status, _, err = run(capsys, "job", "logs", "web")
-    assert status == 1
-    assert "This agent does not support `job logs`" in err
-
-
 def test_a_reader_that_closes_the_pipe_is_not_reported_as_an_error(monkeypatch):
     reader, writer = os.pipe()
     os.close(reader)
