@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import importlib.util
+import sys
 from collections.abc import Awaitable, Callable
 
 import msgspec
@@ -32,6 +34,10 @@ log = logs.get(__name__)
 MAX_S = 2.0
 PROCESSES = 2
 IDLE_S = 600.0
+_NO_LIBRARY = (
+    "the leader cannot evaluate policies, because its platform has no prebuilt CEL library. On every server, install Rust "
+    f"and run `{sys.executable} -m pip install 'common-expression-language==0.10.*'`"
+)
 
 
 class Enforcement:
@@ -118,6 +124,8 @@ class Enforcement:
                 passed=False, reason="the expression uses too much memory or is nested too deeply"
             )
         except WorkerStartError as cause:
+            if importlib.util.find_spec("cel") is None:
+                raise DefiniteError(_NO_LIBRARY, status=501) from cause
             raise DefiniteError(
                 f"the policy evaluator failed to start on the leader ({cause}); try again",
                 status=503,

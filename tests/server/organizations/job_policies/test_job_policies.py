@@ -1,6 +1,9 @@
 """Job policies: the language, enforcement levels, and every submission path."""
 
 import asyncio
+import sys
+from types import SimpleNamespace
+from unittest import mock
 
 import msgspec
 import pytest
@@ -9,7 +12,13 @@ from nomadpy.models import calls
 from nomadpy.models.access.job_policy import ADVISORY, HARD, SOFT, SentinelPolicy
 from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.methods import job_policies, jobs
-from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError, ValidationError
+from nomadpy.runtime.errors import (
+    DefiniteError,
+    InvalidRequestError,
+    PermissionDeniedError,
+    ValidationError,
+)
+from nomadpy.server.organizations.job_policies import enforcement
 from nomadpy.server.organizations.job_policies.enforcement import Enforcement
 from nomadpy.server.organizations.job_policies.evaluate import evaluate
 from nomadpy.server.organizations.job_policies.messages import Question, Variables
@@ -172,3 +181,14 @@ async def test_the_overrides_of_a_run_must_pass_the_policies():
             await submit(admin.world, token=token, count=3)
         assert not admin.world.state.jobs_by_parent("default", "work")
         assert (await submit(admin.world, token=token, count=2))["State"] == "queued"
+
+
+@pytest.mark.real_time
+async def test_without_the_cel_library_no_job_passes_a_stored_policy(monkeypatch):
+    monkeypatch.setitem(sys.modules, "cel", None)
+    monkeypatch.setattr(enforcement, "__package__", "absent")
+    policy = SentinelPolicy(name="any", policy="true", enforcement_level=ADVISORY)
+    state = mock.Mock(job_policies=lambda: [policy], job=lambda *_: None, namespace=lambda _: None)
+    caller = SimpleNamespace(name="", token=None, rights=SimpleNamespace(management=True))
+    with pytest.raises(DefiniteError, match="no prebuilt CEL library"):
+        await Enforcement().check(state, Job(id="web"), caller)
