@@ -88,7 +88,7 @@ def versioning_warning(storage: Storage, *, may_write: bool = True) -> str:
         except (StorageError, OSError):
             return None
 
-    risk = "Root on any host can get the access key and delete every backup"
+    risk = "Root on any server can get the access key and delete every backup"
     if (is_versioned := query(bucket.is_versioned)) is None:
         return (
             "This machine could not read the bucket's versioning status (s3:GetBucketVersioning). "
