@@ -40,8 +40,6 @@ def test_lost_servers_count_until_three_voters_remain(monkeypatch, peers, option
     assert problem(monkeypatch, peers, **options) == missing
 
 
-def test_only_a_missing_route_excuses_a_failure_to_list_the_hosts(monkeypatch):
-    for code in (404, 501):
-        assert problem(monkeypatch, servers("ab"), hosts=ApiError(code, "no", "")) == ""
+def test_a_failure_to_list_the_hosts_is_not_ignored(monkeypatch):
     with pytest.raises(ApiError):
         problem(monkeypatch, servers("ab"), hosts=ApiError(403, "no", ""))

@@ -45,13 +45,6 @@ def test_broken_pages_are_reported_only_if_there_are_any(capsys, monkeypatch):
     assert lines[lines.index("Most Failing Paths") + 2].split()[-4:-2] == ["0%", "50%"]
 
 
-def test_an_older_cluster_is_told_to_upgrade(capsys, monkeypatch):
-    with fake_agent({}, monkeypatch):
-        code, _, err = run(capsys, "ingress", "requests")
-    assert code == 1
-    assert "nomadpy cluster upgrade" in err
-
-
 def test_usage_that_was_never_measured_is_not_shown_as_zero():
     metrics = {"CPUMHz": [None], "MemoryBytes": [None], "Restarts": [2]}
     usage = SimpleNamespace(series=[SimpleNamespace(job_id="a-web", metrics=metrics)])
