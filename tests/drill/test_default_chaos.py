@@ -125,7 +125,7 @@ def test_a_cut_from_an_outside_dependency_affects_only_the_caller(shop):
     ("fault", "fails", "text"),
     [
         ("split=web/redis", False, "recovered from every fault"),
-        # The lab's hosts have no loop devices. tests/resilience/test_known_results.py cuts the power.
+        # The lab's hosts have no loop devices. tests/chaos/test_known_results.py cuts the power.
         ("power-cut=redis", True, "losetup"),
     ],
     ids=["split", "unsupported"],

@@ -8,11 +8,11 @@ import dns.message
 import msgspec
 import pytest
 
+from nomadpy.chaos.random_schedule import draw_schedule, schedule_text
 from nomadpy.faults.control import outside_addresses
 from nomadpy.faults.injector.traffic import Traffic
 from nomadpy.faults.schedule import parse_schedule
 from nomadpy.models.faults import StoredFault, groups_text, parse_endpoint, parse_groups
-from nomadpy.resilience.random_schedule import draw_schedule, schedule_text
 from nomadpy.runtime.errors import InvalidRequestError
 
 

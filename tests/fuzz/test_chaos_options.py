@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.api_client.errors import UsageError
-from nomadpy.faults.chaos.objectives import parse_objective
-from nomadpy.faults.chaos.probe import Target
+from nomadpy.chaos.experiment.objectives import parse_objective
+from nomadpy.chaos.experiment.probe import Target
+from nomadpy.chaos.plan import KINDS, parse_service_fault
+from nomadpy.chaos.probes import is_request, parse_request
 from nomadpy.faults.schedule import MAX_S, parse_schedule, scheduled_names
-from nomadpy.resilience.plan import KINDS, parse_service_fault
-from nomadpy.resilience.probes import is_request, parse_request
 from tests.support.faults.probe_calls import make_call
 
 

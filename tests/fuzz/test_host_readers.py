@@ -20,8 +20,8 @@ from nomadpy.agent.host_firewall import nftables
 from nomadpy.agent.host_firewall.access import Access
 from nomadpy.agent.overlay.host import OverlayError, routes, run
 from nomadpy.agent.services.listeners import listeners_of
+from nomadpy.chaos.experiment import ledger as chaos_ledger
 from nomadpy.doctor.connectivity import _default_gateway
-from nomadpy.faults.chaos import ledger as chaos_ledger
 from tests.support.mutations import mutations
 from tests.support.network_namespaces import own_network
 

@@ -23,6 +23,8 @@ from nomadpy.api_client.progress import Meter
 from nomadpy.api_client.routes.moving import decode_events
 from nomadpy.api_client.run_files.uploads import Form, Input
 from nomadpy.backups import keys, recovery_file
+from nomadpy.chaos import sandbox
+from nomadpy.chaos.saved_options import read_saved_options
 from nomadpy.local.docker_logins import docker_login
 from nomadpy.models.cluster.alerts import AlertChannelSpec
 from nomadpy.models.cluster.backups import RecoveryFile, Storage
@@ -31,8 +33,6 @@ from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.models.network.request_paths import path_group
 from nomadpy.models.network.requests import NodeSearchRequest
-from nomadpy.resilience import sandbox
-from nomadpy.resilience.saved_options import read_saved_options
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConfigError, InvalidRequestError
 from nomadpy.server.observability.requests import parameters

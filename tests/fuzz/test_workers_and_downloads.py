@@ -15,13 +15,13 @@ from nomadpy.agent.ingress.runtime_api import parse_info
 from nomadpy.agent.workers.response import read_outcome
 from nomadpy.api.runs import conditional
 from nomadpy.api.runs.submissions import Form
+from nomadpy.chaos.exploration.violations import Violations
 from nomadpy.models.calls.runs import Assignment
 from nomadpy.models.faults import split_port
 from nomadpy.models.images import Blob
 from nomadpy.models.jobs.run_outputs import parse_output
 from nomadpy.models.nodes.dependencies import parse_failures
 from nomadpy.models.nodes.outside_load import parse_load
-from nomadpy.resilience.exploration.violations import Violations
 from nomadpy.runtime.errors import InvalidRequestError, TooLargeError
 from nomadpy.runtime.network.content_disposition import parameter_of
 from nomadpy.runtime.network.http_proxy import ProxyRule

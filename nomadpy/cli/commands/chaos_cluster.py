@@ -13,12 +13,12 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
+from nomadpy.chaos.experiment.consistency import Consistency
+from nomadpy.chaos.experiment.guardian import Fault
+from nomadpy.chaos.experiment.run import Settings
 from nomadpy.cli.commands.node.faults import FaultApi, parse_fault
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import warn
-from nomadpy.faults.chaos.consistency import Consistency
-from nomadpy.faults.chaos.guardian import Fault
-from nomadpy.faults.chaos.run import Settings
 from nomadpy.faults.workloads.base import Workload
 from nomadpy.faults.workloads.client import NodeClient, NotDoneError
 from nomadpy.faults.workloads.registry import API_WORKLOADS

@@ -12,6 +12,11 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import format_command
+from nomadpy.chaos.application import DeployedApplication
+from nomadpy.chaos.exploration import preparation, report
+from nomadpy.chaos.exploration.explorer import Explorer
+from nomadpy.chaos.exploration.trials import parse_spec
+from nomadpy.chaos.preparation import Options
 from nomadpy.cli.commands.chaos_options import options_of, write_file
 from nomadpy.cli.commands.chaos_preview import temporary_preview
 from nomadpy.cli.core.command import Call
@@ -19,11 +24,6 @@ from nomadpy.cli.core.output import warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_exploration, watched_exploration
 from nomadpy.cli.progress.stderr_tail import NewLogLines
-from nomadpy.resilience.application import DeployedApplication
-from nomadpy.resilience.exploration import preparation, report
-from nomadpy.resilience.exploration.explorer import Explorer
-from nomadpy.resilience.exploration.trials import parse_spec
-from nomadpy.resilience.preparation import Options
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 _OTHER_RUNS = (

@@ -7,20 +7,20 @@ import re
 from msgspec.structs import replace
 
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.chaos import plan
+from nomadpy.chaos.experiment.abort_conditions import parse_condition
+from nomadpy.chaos.experiment.guardian import Fault
+from nomadpy.chaos.experiment.objectives import parse_objective
+from nomadpy.chaos.experiment.probe import Target
+from nomadpy.chaos.preparation import SETTLE_S, Options
+from nomadpy.chaos.probes import Request, is_request, parse_request, trusted_cas
+from nomadpy.chaos.random_schedule import check_time_limit
 from nomadpy.cli.commands.node.faults import FORMS, parse_fault
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import warn
-from nomadpy.faults.chaos.abort_conditions import parse_condition
-from nomadpy.faults.chaos.guardian import Fault
-from nomadpy.faults.chaos.objectives import parse_objective
-from nomadpy.faults.chaos.probe import Target
 from nomadpy.faults.schedule import GRACE_S, Step, parse_schedule, schedule, scheduled_names
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.faults import KINDS
-from nomadpy.resilience import plan
-from nomadpy.resilience.preparation import SETTLE_S, Options
-from nomadpy.resilience.probes import Request, is_request, parse_request, trusted_cas
-from nomadpy.resilience.random_schedule import check_time_limit
 from nomadpy.runtime.entropy import SystemEntropy
 
 AFTER_LAST_S = 10.0

@@ -9,6 +9,14 @@ from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import format_command
+from nomadpy.chaos.preparation import Options
+from nomadpy.chaos.sandbox import (
+    NO_PREVIEW_DISKS,
+    check_commands,
+    has_preview_disks,
+    new_sandbox,
+)
+from nomadpy.chaos.services import Services
 from nomadpy.cli.commands.chaos_options import explores, service_faults
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import warn
@@ -16,14 +24,6 @@ from nomadpy.cli.progress.follow import INTERRUPTED
 from nomadpy.importers.inputs import Sandbox
 from nomadpy.local.application import application_files
 from nomadpy.models.faults import POWER_CUT, VOLUME_FULL
-from nomadpy.resilience.preparation import Options
-from nomadpy.resilience.sandbox import (
-    NO_PREVIEW_DISKS,
-    check_commands,
-    has_preview_disks,
-    new_sandbox,
-)
-from nomadpy.resilience.services import Services
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.units import SECOND
 

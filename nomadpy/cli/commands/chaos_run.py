@@ -12,6 +12,23 @@ from collections.abc import Iterator
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.settings import format_command
+from nomadpy.chaos.application import DeployedApplication
+from nomadpy.chaos.experiment.findings import assess
+from nomadpy.chaos.experiment.outcome import Outcome
+from nomadpy.chaos.experiment.report import html
+from nomadpy.chaos.experiment.run import Settings
+from nomadpy.chaos.experiment.summary import NOT_INJECTED, as_json, judged, junit
+from nomadpy.chaos.experiment.verdict import rows
+from nomadpy.chaos.preparation import (
+    Options,
+    Plan,
+    check_baseline,
+    plan_application,
+    plan_probes,
+    without_effects,
+)
+from nomadpy.chaos.saved_options import FILE_NAME, SELECTION, read_saved_options
+from nomadpy.chaos.services import Services
 from nomadpy.cli.commands import chaos_cluster
 from nomadpy.cli.commands.chaos_options import (
     explores,
@@ -27,25 +44,8 @@ from nomadpy.cli.core.output import agreed, warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run
 from nomadpy.cli.progress.stderr_tail import NewLogLines
-from nomadpy.faults.chaos.findings import assess
-from nomadpy.faults.chaos.outcome import Outcome
-from nomadpy.faults.chaos.report import html
-from nomadpy.faults.chaos.run import Settings
-from nomadpy.faults.chaos.summary import NOT_INJECTED, as_json, judged, junit
-from nomadpy.faults.chaos.verdict import rows
 from nomadpy.local.application import application_files
 from nomadpy.models.faults import KILL_TASK
-from nomadpy.resilience.application import DeployedApplication
-from nomadpy.resilience.preparation import (
-    Options,
-    Plan,
-    check_baseline,
-    plan_application,
-    plan_probes,
-    without_effects,
-)
-from nomadpy.resilience.saved_options import FILE_NAME, SELECTION, read_saved_options
-from nomadpy.resilience.services import Services
 from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 

@@ -9,21 +9,21 @@ import textwrap
 import threading
 from collections.abc import Iterator, Sequence
 
+from nomadpy.chaos.experiment.coverage import link_lines
+from nomadpy.chaos.experiment.findings import FaultResult, assess
+from nomadpy.chaos.experiment.objectives import duration_text
+from nomadpy.chaos.experiment.outcome import Outcome
+from nomadpy.chaos.experiment.report import RESULT_COLUMNS, reasons, result_cells
+from nomadpy.chaos.experiment.run import ChaosRun, Progress, Settings
+from nomadpy.chaos.experiment.verdict import TRAFFIC, Row
+from nomadpy.chaos.exploration import report as explored
+from nomadpy.chaos.exploration.explorer import Explorer
+from nomadpy.chaos.exploration.results import Exploration
+from nomadpy.chaos.preparation import Plan
 from nomadpy.cli.core.output import say, table, warn
 from nomadpy.cli.core.terminal import Line, LiveBlock, Span, is_terminal, painted, size_of
-from nomadpy.faults.chaos.coverage import link_lines
-from nomadpy.faults.chaos.findings import FaultResult, assess
-from nomadpy.faults.chaos.objectives import duration_text
-from nomadpy.faults.chaos.outcome import Outcome
-from nomadpy.faults.chaos.report import RESULT_COLUMNS, reasons, result_cells
-from nomadpy.faults.chaos.run import ChaosRun, Progress, Settings
-from nomadpy.faults.chaos.verdict import TRAFFIC, Row
 from nomadpy.faults.checkers.result import VERDICTS
 from nomadpy.faults.schedule import Step
-from nomadpy.resilience.exploration import report as explored
-from nomadpy.resilience.exploration.explorer import Explorer
-from nomadpy.resilience.exploration.results import Exploration
-from nomadpy.resilience.preparation import Plan
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line, one_line
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nomadpy.faults.chaos.abort_conditions import FEWEST, Watch, parse_condition
+from nomadpy.chaos.experiment.abort_conditions import FEWEST, Watch, parse_condition
 from tests.support.faults.probe_calls import make_call
 
 

@@ -115,7 +115,7 @@ def test_run_reports_each_fault_and_leaves_the_service_healthy(
 def test_too_many_errors_end_the_run_and_undo_the_fault(
     service: Service, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nomadpy.faults.chaos.run.AFTER_S", 1.0)
+    monkeypatch.setattr("nomadpy.chaos.experiment.run.AFTER_S", 1.0)
     command = ["chaos", "-probe", service.url, "-rate", "40", "-timeout", "300ms"]
     command += [*service.faults(), "-schedule", "pause@300ms+1h", "-abort-if", "errors > 20 %"]
     assert main(command) == 1

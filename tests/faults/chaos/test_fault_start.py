@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.faults.chaos.guardian import LENGTH, Fault, FaultEvent
-from nomadpy.faults.chaos.guardian_client import GuardianClient
+from nomadpy.chaos.experiment.guardian import LENGTH, Fault, FaultEvent
+from nomadpy.chaos.experiment.guardian_client import GuardianClient
 from nomadpy.runtime.clock import SystemClock
 
 pytestmark = pytest.mark.real_time

@@ -5,16 +5,23 @@ from xml.etree import ElementTree
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.faults.chaos.coverage import Coverage, link_lines
-from nomadpy.faults.chaos.findings import assess
-from nomadpy.faults.chaos.objectives import parse_objective
-from nomadpy.faults.chaos.outcome import FINISHED, Criteria, Outage, Outcome, Subject, TaskChange
-from nomadpy.faults.chaos.report import cells, html
-from nomadpy.faults.chaos.summary import judged, junit
-from nomadpy.faults.chaos.verdict import Strike, rows
+from nomadpy.chaos.experiment.coverage import Coverage, link_lines
+from nomadpy.chaos.experiment.findings import assess
+from nomadpy.chaos.experiment.objectives import parse_objective
+from nomadpy.chaos.experiment.outcome import (
+    FINISHED,
+    Criteria,
+    Outage,
+    Outcome,
+    Subject,
+    TaskChange,
+)
+from nomadpy.chaos.experiment.report import cells, html
+from nomadpy.chaos.experiment.summary import judged, junit
+from nomadpy.chaos.experiment.verdict import Strike, rows
+from nomadpy.chaos.plan import survey as plan_survey
 from nomadpy.faults.checkers.ledger import check_ledger
 from nomadpy.faults.checkers.result import Result
-from nomadpy.resilience.plan import survey as plan_survey
 from tests.support.faults.probe_calls import MS, make_call
 
 

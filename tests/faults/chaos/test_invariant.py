@@ -8,8 +8,8 @@ from xml.etree import ElementTree
 
 import pytest
 
+from nomadpy.chaos.experiment.invariant import Invariant
 from nomadpy.cli.main import main
-from nomadpy.faults.chaos.invariant import Invariant
 
 pytestmark = pytest.mark.real_time
 

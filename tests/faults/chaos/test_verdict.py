@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from nomadpy.faults.chaos.report import cells
-from nomadpy.faults.chaos.run import Outcome
-from nomadpy.faults.chaos.summary import judged
-from nomadpy.faults.chaos.verdict import STEADY, Strike, rows
+from nomadpy.chaos.experiment.report import cells
+from nomadpy.chaos.experiment.run import Outcome
+from nomadpy.chaos.experiment.summary import judged
+from nomadpy.chaos.experiment.verdict import STEADY, Strike, rows
 from tests.support.faults.probe_calls import MS, make_call
 
 

@@ -1,0 +1,279 @@
+"""How an exploration repeats its trials and assigns blame, with a model in place of the preview."""
+
+import asyncio
+import itertools
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from nomadpy.chaos.exploration import explorer, judge, report
+from nomadpy.chaos.exploration.attempts import Attempt, Recording
+from nomadpy.chaos.exploration.calls import Call, Sighting, steps_of
+from nomadpy.chaos.exploration.requests import Request
+from nomadpy.faults.relay.messages import Exchange
+
+PRINT = Call("web", "printer", "POST /print")
+RECOVERY_S = 30
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+class Model:
+    """Stands for the runner and the invariant. Each of the `bugs` damages the request whose call fails in that way."""
+
+    background = ()
+    takes_id = False
+
+    def __init__(self, *bugs, breaker_s=0, shown=slice(None)):
+        self.bugs = bugs
+        self.breaker_s = breaker_s
+        self.shown = shown
+        self.sightings = {}
+        self.ids = itertools.count(10**15)
+        self.redeploy()
+
+    def redeploy(self):
+        self.sent = []
+        self.damaged = []
+        self.open_until_s = 0
+
+    def restart(self, _services):
+        pass
+
+    def fail(self, failure):
+        if failure in self.bugs:
+            self.damaged.append(self.sent[-1])
+
+    async def report(self):
+        lines = [f"ticket {number} is wrong" for number in self.damaged[self.shown]]
+        return "status 500" if lines else "", "\n".join(lines)
+
+    async def violation(self, request_id):
+        return "the ticket is wrong" if request_id in self.damaged else ""
+
+    async def send(self, _request, attempt):
+        self.sent.append(next(self.ids))
+        attempt.ids.append(self.sent[-1])
+        await asyncio.sleep(1)
+        return ""
+
+    async def watch_idle(self, _for_s):
+        pass
+
+    async def record(self, request, attempt, _quiet_s):
+        await self.send(request, attempt)
+        exchange = Exchange(
+            window=1,
+            number=1,
+            address="a",
+            port=1,
+            protocol="HTTP",
+            label=PRINT.label,
+            started_ns=0,
+            is_answered=True,
+        )
+        return Recording(request, steps_of([Sighting(PRINT, "alloc", exchange)], ()))
+
+    async def run(self, recording, trial, **_):
+        attempt = Attempt(trial, is_injected=now() >= self.open_until_s)
+        await self.send(recording.request, attempt)
+        if attempt.is_injected:
+            self.fail(trial.failure)
+            self.open_until_s = now() + self.breaker_s
+        return attempt
+
+    async def find_stuck(self, recording, attempt, _patience_s, **_):
+        await self.send(recording.request, attempt)
+
+
+@pytest.fixture
+def explore(monkeypatch):
+    """Return a function that explores a model, and returns the exit code, the accused failures and the exploration."""
+    relays = AsyncMock(listeners={}, losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
+    monkeypatch.setattr(explorer, "Relays", lambda _: relays)
+    monkeypatch.setattr(
+        asyncio, "to_thread", AsyncMock(side_effect=lambda call, *args: call(*args))
+    )
+    for module in (explorer, judge):
+        monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
+
+    async def run(model, *replays, ledger=None):
+        relays.sightings = model.sightings
+        monkeypatch.setattr(explorer, "Runner", lambda *_: model)
+        scope = explorer.Scope(
+            requests=[Request("POST /reserve", None)],
+            settings=SimpleNamespace(
+                ledger=ledger, invariant=None if ledger else model, recovery_timeout_s=RECOVERY_S
+            ),
+            replays=[(failure, str(PRINT)) for failure in replays],
+            timeout_s=10,
+            settle_s=1.5,
+            patience_s=30,
+        )
+        preview = Mock(redeploy=model.redeploy, restart=model.restart, volume_obstacles=dict)
+        preview.await_health.return_value = ""
+        subject = explorer.Explorer(scope, preview)
+        await subject.run()
+        exploration = subject.exploration
+        accused = {t.failure for f in exploration.findings() for t in (f.trial, *f.similar)}
+        return report.judged(exploration)[0], accused, exploration
+
+    return run
+
+
+async def test_a_replay_finds_damage_that_takes_two_failures(explore):
+    # Like a fallback to a default seat, which is double booked only the second time.
+    status, accused, _ = await explore(Model("drop", shown=slice(1, None)), "drop")
+    assert (status, accused) == (1, {"drop"})
+    assert (await explore(Model(), "drop"))[0] == 0
+
+
+@pytest.mark.parametrize("replays", [(), ("drop", "429")])
+async def test_a_trial_waits_for_a_circuit_breaker_to_close(explore, replays):
+    status, accused, exploration = await explore(Model("429", breaker_s=20), *replays)
+    assert (status, accused, exploration.untried()) == (1, {"429"}, [])
+
+
+async def test_a_run_does_not_pass_if_the_application_stops_making_a_call(explore):
+    started_s = now()
+    status, _, exploration = await explore(Model("429", breaker_s=3600))
+    assert (status, len(exploration.tried())) == (2, 1)
+    assert now() - started_s < 4 * RECOVERY_S
+
+
+@pytest.mark.parametrize("limit", [2, 3, 4, 5, 100])
+@pytest.mark.parametrize("end", ["first", "last"])
+async def test_an_invariant_that_prints_only_some_violations_hides_none(explore, end, limit):
+    bugs = {"drop", "lose-reply", "429"}
+    shown = slice(limit) if end == "first" else slice(-limit, None)
+    _, accused, exploration = await explore(Model(*bugs, shown=shown))
+    assert (accused, exploration.unconfirmed()) == (bugs, [])
+
+
+@pytest.mark.parametrize("takes_id", [False, True])
+async def test_a_failure_that_erases_earlier_records_is_the_only_one_blamed(explore, takes_id):
+    class Forgetful(Model):
+        def fail(self, failure):
+            if failure == "503":
+                self.damaged = self.sent[:-1]
+
+    model = Forgetful()
+    model.takes_id = takes_id
+    _, accused, exploration = await explore(model)
+    assert (accused, exploration.unconfirmed()) == ({"503"}, [])
+
+
+class Cached(Model):
+    """A failed invalidation hides a write until the next one, or until the cache expires."""
+
+    def __init__(self, *bugs, ttl_s):
+        super().__init__(*bugs)
+        self.ttl_s = ttl_s
+
+    def fail(self, failure):
+        super().fail(failure)
+        asyncio.get_running_loop().call_later(self.ttl_s, self.damaged.clear)
+
+    async def send(self, request, attempt):
+        self.damaged = []
+        await super().send(request, attempt)
+        attempt.acknowledged.add(self.sent[-1])
+        return ""
+
+    async def stored(self):
+        return [number for number in self.sent if number not in self.damaged]
+
+
+@pytest.mark.parametrize("check", ["verify", "invariant", "invariant with an ID"])
+@pytest.mark.parametrize("replays", [(), ("drop", "500", "429")])
+@pytest.mark.parametrize(("ttl_s", "expected"), [(3600, (1, {"drop", "500"})), (20, (0, set()))])
+async def test_damage_that_only_the_next_request_repairs_is_a_finding(
+    explore, check, replays, ttl_s, expected
+):
+    model = Cached("drop", "500", ttl_s=ttl_s)
+    model.takes_id = check == "invariant with an ID"
+    ledger = model if check == "verify" else None
+    status, accused, exploration = await explore(model, *replays, ledger=ledger)
+    assert (status, accused) == expected
+    assert not exploration.unconfirmed()
+
+
+async def test_a_call_that_only_a_cache_miss_makes_is_listed_as_not_tried(explore):
+    model = Model()
+    for call in (PRINT, Call("web", "store", "GET /users")):
+        model.sightings[call] = Sighting(call, "alloc", None)
+    _, _, exploration = await explore(model)
+    assert [omission.subject for omission in exploration.untried()] == ["web/store GET /users"]
+
+
+async def test_erased_records_are_blamed_correctly_while_a_worker_lags(explore):
+    class Lagging(Model):
+        takes_id = True
+
+        def fail(self, failure):
+            if failure == "503":
+                self.damaged = self.sent[:-1]
+
+        async def send(self, request, attempt):
+            await super().send(request, attempt)
+            self.done_s = now() + 0.5
+
+        async def violation(self, request_id):
+            if request_id == self.sent[-1] and now() < self.done_s:
+                return "the ticket is missing"
+            return await super().violation(request_id)
+
+    _, accused, exploration = await explore(Lagging())
+    assert (accused, exploration.unconfirmed()) == ({"503"}, [])
+
+
+class Pooled(Model):
+    """Each of the `bugs` leaks a connection. Once none is left, `web` is stuck until it restarts, or for `outage_s`."""
+
+    def __init__(self, *bugs, size, outage_s=3600):
+        super().__init__(*bugs)
+        self.size = size
+        self.free = size
+        self.outage_s = outage_s
+
+    def restart(self, _services):
+        self.free = self.size
+
+    def fail(self, failure):
+        if failure in self.bugs:
+            self.free -= 25 if failure == "repeat" else 1
+
+    async def find_stuck(self, _recording, _attempt, patience_s, **_):
+        if self.free > 0:
+            return None
+        if patience_s < self.outage_s:
+            return "web"
+        self.free = self.size
+        return None
+
+
+RESETS = ("drop", "lose-reply", "no-reply", "repeat")
+
+
+async def test_no_failure_that_needed_a_restart_is_called_handled(explore):
+    status, _, exploration = await explore(Pooled(*RESETS, size=1))
+    ((_, _, marks),) = report.coverage_rows(exploration)
+    assert (status, marks) == (1, "drop! lose-reply? short-reply no-reply? 500 503 429 repeat!")
+    assert report.junit(exploration).count(">handled<") == 4
+    assert f"lose-reply={PRINT}" in report.as_json(exploration)["Notes"][0]
+    assert not any("leaked" in finding.sentence for finding in exploration.findings())
+
+
+async def test_the_failure_that_takes_the_last_connection_is_not_blamed_for_a_leak(explore):
+    _, accused, exploration = await explore(Pooled(*RESETS, size=2))
+    assert accused == {"repeat"}
+    assert "leaked" in exploration.findings()[0].sentence
+
+
+async def test_a_slow_recovery_within_the_timeout_is_handled(explore):
+    status, _, exploration = await explore(Pooled(*RESETS, size=1, outage_s=RECOVERY_S - 1))
+    assert (status, report.as_json(exploration)["Notes"]) == (0, [])
+    assert "?" not in report.coverage_rows(exploration)[0][2]
