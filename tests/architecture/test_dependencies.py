@@ -17,8 +17,6 @@ from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 PURE_PYTHON_SDISTS = {"pysyncobj"}
-X86_LINUX_ONLY = {(3, 15): {"common-expression-language"}}
-"""By Python version, the packages that have no wheels for the other platforms. The installation guide names them."""
 GLIBC_MINOR = 35  # Ubuntu 22.04
 
 
@@ -74,7 +72,7 @@ def locked_dependencies(version, machine, system="linux"):
     "platform", ["linux-x86_64", "linux-aarch64", "darwin-x86_64", "darwin-arm64"]
 )
 @pytest.mark.parametrize("version", SUPPORTED, ids=lambda version: "{}.{}".format(*version))
-def test_installing_needs_a_compiler_only_where_the_manual_says_so(version, platform):
+def test_installing_needs_no_compiler(version, platform):
     system, machine = platform.split("-")
     platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(5, GLIBC_MINOR + 1)]
     platforms.append(f"manylinux2014_{machine}")
@@ -90,8 +88,7 @@ def test_installing_needs_a_compiler_only_where_the_manual_says_so(version, plat
             for wheel in package.get("wheels", [])
         )
     }
-    compiled = set() if platform == "linux-x86_64" else X86_LINUX_ONLY.get(version, set())
-    assert without_wheel == PURE_PYTHON_SDISTS | compiled
+    assert without_wheel == PURE_PYTHON_SDISTS
 
 
 def test_the_hashes_of_gotpl_are_pinned():

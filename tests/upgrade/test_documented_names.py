@@ -7,9 +7,7 @@ from importlib import import_module
 
 import pytest
 
-from nomadpy.agent.drivers import registry
 from nomadpy.config.load import load_text
-from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import ConfigError
 from tests.support.docs.doc_blocks import ROOT
 
@@ -60,9 +58,3 @@ def test_an_invalid_value_is_rejected_with_its_line(block, name, value):
 def test_invalid_security_setting_is_rejected(text):
     with pytest.raises(ConfigError, match=r"config\.hcl:3"):
         load_text(AGENT + text)
-
-
-@pytest.mark.parametrize("driver", ["java", "podman", "qemu"])
-def test_an_invalid_plugin_block_is_rejected(driver):
-    with pytest.raises(ConfigError, match=f'plugin "{driver}"'):
-        registry.build({driver: {"no_such_setting": 1}}, SystemClock())

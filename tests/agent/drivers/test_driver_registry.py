@@ -70,10 +70,9 @@ async def test_driver_allowlists_and_denylists_apply() -> None:
         ("podman", {"socket_path": "tcp://a"}, "unix://"),
     ],
 )
-async def test_a_block_that_earlier_releases_ignored_disables_only_its_driver(plugin, block, error):
-    fingerprint = await build({plugin: block}, SystemClock())[plugin.split("-")[-1]].fingerprint()
-    assert not fingerprint.detected
-    assert error in fingerprint.description
+def test_an_invalid_block_of_an_optional_driver_is_rejected(plugin, block, error):
+    with pytest.raises(ConfigError, match=error):
+        build({plugin: block}, SystemClock())
 
 
 @pytest.mark.parametrize("option", ["env.denylist", "env.blacklist"])
