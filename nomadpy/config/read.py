@@ -40,6 +40,8 @@ APPENDED = frozenset(
 )
 """Lists that later sources append to. All other values are replaced."""
 
+_INNER_BLOCKS = frozenset(("default_identity", "service_identity", "task_identity", "mount"))
+"""The blocks inside `consul` and `vault`, which JSON writes just like a label."""
 ZERO_IS_UNSET = frozenset(
     """
     client.cpu_total_compute client.disk_free_mb client.disk_total_mb client.gc_parallel_destroys client.max_dynamic_port
@@ -256,7 +258,7 @@ def _holds_labels(parts: list[Part]) -> bool:
     return (
         bool(entries)
         and not any(part.is_block for part in parts)
-        and all(_is_block(entry.value) for entry in entries)
+        and all(_is_block(e.value) and e.name.lower() not in _INNER_BLOCKS for e in entries)
     )
 
 

@@ -65,6 +65,13 @@ def test_json_files_may_wrap_blocks_in_lists():
     assert (identity.aud, identity.ttl) == (["consul.io"], 3600 * 10**9)
 
 
+def test_a_json_block_that_has_only_an_identity_is_not_taken_for_a_label():
+    text = """{"data_dir": "/srv/nomad", "server": {"enabled": true},
+        "consul": {"task_identity": {"aud": ["c"]}}, "vault": {"default_identity": {"aud": ["v"]}}}"""
+    settings = identity_settings(load_text(text, name="config.json"))
+    assert (settings.consul_task.aud, settings.vault["default"].aud) == (["c"], ["v"])
+
+
 def test_consul_and_vault_warnings_cite_the_line_of_their_setting():
     lines = [
         "consul {",
