@@ -23,6 +23,7 @@ from schemathesis.specs.openapi.checks import (
 
 from nomadpy.demo.cluster import free_ports
 from tests.support import selection
+from tests.support.waiting import wait
 from tests.support.wire.dev_agent import is_healthy, running
 from tests.support.wire.openapi import documented, openapi, strict
 from tests.support.wire.route_table import RouteFacts
@@ -147,6 +148,8 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         # Each query blocks until it has a result.
         for path in ("allocations", "deployments"):
             session.get(f"{address}/v1/{path}?index=1&wait=20s", timeout=30)
+        # A node that registers before the first root key exists gets its identity on a retry.
+        wait(lambda: session.get(f"{address}/v1/client/identity", timeout=30).ok, "an identity")
         yield Agent(address, session)
 
 
