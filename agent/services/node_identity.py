@@ -49,7 +49,9 @@ class NodeIdentityToken:
     def claims(self) -> dict[str, Any]:
         """Return the identity's claims. Raises DefiniteError until one has been issued."""
         if not self._token:
-            raise DefiniteError("this node has no identity yet: it has not registered")
+            raise DefiniteError(
+                "this node has no identity yet; the servers issue one shortly after it registers"
+            )
         claims: dict[str, Any] = jwt.decode(self._token, options={"verify_signature": False})
         return claims
 

@@ -160,7 +160,7 @@ class _Reader:
                 _deep_merge(out, self._free(part))
         elif name in ("consul", "vault"):
             for label, part in self._clusters(name, entry, value_kind):
-                _deep_merge(out.setdefault(label, {}), self._free(part))
+                _deep_merge(out.setdefault(label, {}), self._lowercase(part))
                 origins = self._parsed.origins
                 origins[f"{path}.{label}"] = self._origin(entry)
                 for inner in part.entries:
@@ -179,7 +179,11 @@ class _Reader:
             return self._labeled(entry, kind)
         if name == "consul":
             return [("default", part) for part in parts]
-        return [(str(self._free(part).get("name") or "default"), part) for part in parts]
+        return [(str(self._lowercase(part).get("name") or "default"), part) for part in parts]
+
+    def _lowercase(self, part: Part) -> Layer:
+        """Read a `consul` or `vault` block. As in other blocks, the names of its settings ignore case."""
+        return {name.lower(): value for name, value in self._free(part).items()}
 
     def _labeled(self, entry: Entry, kind: Any) -> list[tuple[str, Part]]:
         """Blocks by label. HCL 1 also takes the label as a key inside: `host_volume { "a" = { ... } }`."""

@@ -72,6 +72,11 @@ def test_a_json_block_that_has_only_an_identity_is_not_taken_for_a_label():
     assert (settings.consul_task.aud, settings.vault["default"].aud) == (["c"], ["v"])
 
 
+def test_an_identity_block_is_read_in_any_letter_case():
+    config = load_text(BASE + 'consul {\nTask_Identity { aud = ["c"] }\n}')
+    assert identity_settings(config).consul_task.aud == ["c"]
+
+
 def test_consul_and_vault_warnings_cite_the_line_of_their_setting():
     lines = [
         "consul {",

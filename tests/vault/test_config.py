@@ -57,7 +57,7 @@ def test_a_stale_block_loads_with_a_warning(setting, words):
         ('tls_skip_verify = "hush"', "must be true or false"),
         ('adress = "hush"', "address"),
         ("namespace { a = 1 }", "must be a string"),
-        ("mount = 3", "must be a block"),
+        ("mount = 3", "vault.mount must be a block"),
         ('mount "kv" { version = 3 }', "must be 1 or 2"),
     ],
 )

@@ -162,7 +162,7 @@ def consul_errors(config: Config) -> list[str]:
 def consul_warnings(config: Config) -> list[str]:
     """Return one line for each part of the block that has no effect."""
     block, _ = _decoded(config)
-    names = [name.lower() for name in config.consul.get("default", {})]
+    names = list(config.consul.get("default", {}))
     lines = [
         f'{setting_origin(config, "consul", label)}consul "{label}" has no effect: only one Consul cluster is supported'
         for label in config.consul
@@ -230,13 +230,8 @@ def _origin(config: Config, name: str) -> str:
 def _decoded(config: Config) -> tuple[Consul, list[str]]:
     raw = config.consul.get("default", {})
     used = {
-        name: value
-        for name, value in raw.items()
-        if name.lower() not in {*_IGNORED_SETTINGS, *_IDENTITIES}
+        name: value for name, value in raw.items() if name not in {*_IGNORED_SETTINGS, *_IDENTITIES}
     }
     block, problems = decode_block(Consul, used, "consul", partial(_origin, config))
-    hidden = any(
-        name.lower() == "auto_advertise" and value in (False, "false")
-        for name, value in raw.items()
-    )
+    hidden = raw.get("auto_advertise") in (False, "false")
     return msgspec.structs.replace(block, auto_advertise=not hidden), problems

@@ -74,7 +74,7 @@ def vault_warnings(config: Config) -> list[str]:
         cluster, _ = _decoded(config, name, raw)
         lines += [
             f"{setting_origin(config, 'vault', name, setting)}{_path(name)}.{setting} {problem}"
-            for setting, problem in _conflicts(cluster, {key.lower() for key in raw})
+            for setting, problem in _conflicts(cluster, set(raw))
         ]
     return lines
 
@@ -105,12 +105,12 @@ def _path(name: str) -> str:
 def _decoded(config: Config, name: str, raw: Mapping[str, Any]) -> tuple[VaultCluster, list[str]]:
     path = _path(name)
     skipped = {*_IGNORED_SETTINGS, "mount", "default_identity"}  # identities.py reads the last one.
-    simple_settings = {key: value for key, value in raw.items() if key.lower() not in skipped}
+    simple_settings = {key: value for key, value in raw.items() if key not in skipped}
     origin = partial(setting_origin, config, "vault", name)
     cluster, problems = decode_block(VaultCluster, simple_settings, path, origin)
     versions: dict[str, int] = {}
     for label, block in _labeled(raw.get("mount", {})):
-        mount_setting = f"{path}.mount.{label}"
+        mount_setting = f"{path}.mount.{label}" if label else f"{path}.mount"
         mount, mount_errors = decode_block(_Mount, block, mount_setting)
         problems += [origin("mount") + problem for problem in mount_errors]
         if mount.version in (1, 2):
