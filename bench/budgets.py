@@ -10,16 +10,16 @@ from pathlib import Path
 
 FILE = Path(__file__).with_name("budgets.toml")
 HEADROOM_PERCENT = 4
-# Python versions compile comprehensions differently, and only some use these two modules.
-_VERSION_DEPENDENT = re.compile(r"(comp|genexpr)>$|(engine/hash_trie|event_loop/timeouts)\.py:")
+# The depth of a trie depends on the hashes of random IDs.
+_NOT_COUNTED = re.compile(r"(comp|genexpr)>$|engine/hash_trie\.py:")
 
 
 def own_calls(functions: Mapping[str, float]) -> float:
-    """Return the calls of nomadpy's own functions, which hardly depend on the Python version."""
+    """Return the calls of nomadpy's own functions, apart from those of generator expressions and the trie."""
     return sum(
         calls
         for name, calls in functions.items()
-        if name.startswith("nomadpy/") and not _VERSION_DEPENDENT.search(name)
+        if name.startswith("nomadpy/") and not _NOT_COUNTED.search(name)
     )
 
 

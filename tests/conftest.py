@@ -19,7 +19,6 @@ import pytest
 from nomadpy.demo.dockerd import DockerUnavailableError, find_or_start
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.runtime.event_loop.fair_selector import new_loop
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 from nomadpy.runtime.gc_tuning import without_collections
 from tests.support import retries, selection
 
@@ -30,7 +29,6 @@ os.environ["AWS_ENDPOINT_URL_EC2"] = "http://127.0.0.1:1"
 # Without a terminal, `up` would watch each release for half a minute. The tests of that default remove this.
 os.environ["NOMADPY_MONITOR"] = "false"
 
-repair_timeouts()
 # With Python's default threshold of 700, garbage collection takes a fifth of test collection time.
 gc.set_threshold(20_000)
 
@@ -194,16 +192,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.flaky(reruns=1))
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport():
-    """Collect no garbage while a failure is formatted: a finalizer that runs inside `ast.parse` breaks Python 3.11."""
-    collecting = gc.isenabled()
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        if collecting:
-            gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -22,6 +22,7 @@ from nomadpy.backups.signed_requests import DIGEST, only
 from nomadpy.models.cluster.backup_calls import DatabaseRequest, RelayGrant, SignedRequest
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
+from nomadpy.runtime.event_loop.accept import accept_connection
 
 log = logs.get(__name__)
 
@@ -47,7 +48,7 @@ class Relay:
             try:
                 while True:
                     try:
-                        connection, _ = await loop.sock_accept(listening)
+                        connection, _ = await accept_connection(listening)
                         with connection:
                             if len(server.connections) < MAX_CONNECTIONS:
                                 context = _server_context((await self._grant()).tls_pem)

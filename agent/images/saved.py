@@ -6,12 +6,11 @@ import contextlib
 import gzip
 import hashlib
 import io
-import shutil
-import subprocess
 import tarfile
 import tempfile
 import zlib
 from collections.abc import Iterator, Mapping
+from compression import zstd
 from typing import IO
 
 import msgspec
@@ -36,7 +35,7 @@ UNREADABLE = (
     OverflowError,
     RecursionError,
     tarfile.TarError,
-    zlib.error,
+    zlib.error, zstd.ZstdError,
 )
 
 
@@ -156,7 +155,7 @@ def decompressed(file: IO[bytes], cleanup: contextlib.ExitStack) -> IO[bytes] | 
     if magic != _ZSTD:
         return gzip.GzipFile(fileobj=file, mode="rb") if magic.startswith(_GZIP) else file
     plain = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-    with _zstd_reader(file) as reader:
+    with zstd.ZstdFile(file) as reader:
         for data in _chunks(reader, MAX_IMAGE_BYTES):
             plain.write(data)
     plain.seek(0)
@@ -171,7 +170,7 @@ def measure(file: IO[bytes] | gzip.GzipFile, limit_bytes: int) -> Blob:
     return Blob(digest=f"sha256:{digest.hexdigest()}", size=file.tell())
 
 
-def _chunks(file: IO[bytes] | gzip.GzipFile, limit_bytes: int) -> Iterator[bytes]:
+def _chunks(file: IO[bytes] | io.BufferedIOBase, limit_bytes: int) -> Iterator[bytes]:
     while data := file.read(CHUNK_BYTES):
         limit_bytes -= len(data)
         if limit_bytes < 0:
@@ -179,17 +178,3 @@ def _chunks(file: IO[bytes] | gzip.GzipFile, limit_bytes: int) -> Iterator[bytes
                 f"the limits are {MAX_IMAGE_BYTES >> 30} GiB of layers and {MAX_CONFIG_BYTES >> 20} MiB of configuration"
             )
         yield data
-
-
-@contextlib.contextmanager
-def _zstd_reader(file: IO[bytes]) -> Iterator[IO[bytes]]:
-    if shutil.which("zstd") is None:
-        raise ValueError("it has zstd layers, so install the zstd command")
-    with tempfile.TemporaryFile() as packed:
-        shutil.copyfileobj(file, packed)
-        packed.seek(0)
-        with subprocess.Popen(["zstd", "-dcqq"], stdin=packed, stdout=subprocess.PIPE) as zstd:
-            assert zstd.stdout is not None
-            yield zstd.stdout
-    if zstd.returncode:
-        raise ValueError("a zstd layer is damaged")

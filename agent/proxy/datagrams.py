@@ -61,7 +61,7 @@ class Datagrams:
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
-            sock.setsockopt(socket.IPPROTO_IP, _PKTINFO, 1)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         selector.handle(sock.fileno(), READ, self._from_clients)
 
     def close(self) -> None:
@@ -176,8 +176,6 @@ class Datagrams:
         self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_idle)
 
 
-_PKTINFO = 8
-"""IP_PKTINFO, which the socket module of Python 3.11 does not have."""
 
 
 def _reply_source(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:

@@ -58,7 +58,6 @@ from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.relay_selector import RelaySelector, make_loop
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 LOOK_S = 1.0
 """How often to check that the directory still exists and to retry ports that were in use."""
@@ -367,7 +366,6 @@ def main(directory: str) -> None:
     # Existing objects are long-lived, and connections create no reference cycles.
     gc.freeze()
     loop, selector = make_loop(SystemClock().monotonic)
-    repair_timeouts()
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(_run(selector, directory))
 

@@ -27,7 +27,6 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.event_loop.fair_selector import new_loop
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 from nomadpy.runtime.event_loop.tls_buffers import use_growing_buffers
 from nomadpy.runtime.gc_tuning import collect_what_is_new, without_collections
 
@@ -64,7 +63,6 @@ def main(flags: Mapping[str, Any], build: Callable[[Config], Node] = Node) -> in
             start_probe(config)
         import_roles(server=config.server.enabled, client=config.client.enabled)
         use_growing_buffers()
-        repair_timeouts()
         guard = IdentityGuard(config)
         while True:
             with asyncio.Runner(loop_factory=new_loop) as runner:

@@ -14,8 +14,6 @@ import selectors
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
-
 T = TypeVar("T")
 
 START_NS = 1_700_000_000_000_000_000
@@ -110,6 +108,5 @@ class SimClock:
 
 def run(main: Callable[[], Coroutine[Any, Any, T]], loop: type[VirtualLoop] = VirtualLoop) -> T:
     """Run `main()` on a new virtual loop, and cancel any tasks that it leaves running."""
-    repair_timeouts()
     with asyncio.Runner(loop_factory=loop) as runner:
         return runner.run(main())

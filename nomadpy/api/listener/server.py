@@ -7,9 +7,7 @@ import contextlib
 import logging
 import os
 import socket
-import sys
 from pathlib import Path
-from typing import Any
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
@@ -30,10 +28,6 @@ STOP_S = 0.5  # aiohttp waits this long twice, and a blocking query uses all of 
 _NEVER_S = 1e9  # idle connections are closed by Connection, which knows more than aiohttp
 MAX_LINE_BYTES = 16 << 10
 """The request line limit. It fits the longest filter, fully percent-encoded."""
-
-# From Python 3.13, asyncio stats a Unix socket's path when it starts serving and unlinks it on close. A task's socket is
-# bound through /proc/self/fd/N, and N refers to some other file by then.
-_NO_PATH_CLEANUP: dict[str, Any] = {"cleanup_socket": False} if sys.version_info >= (3, 13) else {}
 
 
 def _is_own_failure(record: logging.LogRecord) -> bool:
@@ -115,7 +109,8 @@ class ApiServer:
         """Serve a bound socket without TLS until the returned server is closed; `start` must have been called."""
         loop = asyncio.get_running_loop()
         if listening.family == socket.AF_UNIX:
-            return await loop.create_unix_server(self._protocol, sock=listening, **_NO_PATH_CLEANUP)
+            # asyncio would unlink the path on close. A task's is /proc/self/fd/N, where N is another file by then.
+            return await loop.create_unix_server(self._protocol, sock=listening, cleanup_socket=False)
         server = await loop.create_server(
             self._protocol, sock=listening, backlog=TrafficClass.CLIENTS.value
         )

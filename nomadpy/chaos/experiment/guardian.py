@@ -20,7 +20,6 @@ from typing import IO, Literal
 import msgspec
 
 from nomadpy.runtime.clock import Clock, SystemClock
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 END_S = 5.0
 """A start command's grace period between SIGTERM and SIGKILL."""
@@ -286,5 +285,4 @@ async def _main() -> None:
 
 
 if __name__ == "__main__":
-    repair_timeouts()
     asyncio.run(_main())

@@ -24,7 +24,6 @@ from nomadpy.cli.core.output import warn
 from nomadpy.cli.core.terminal import wants_color
 from nomadpy.cli.progress.chaos import show_exploration, watched_exploration
 from nomadpy.cli.progress.stderr_tail import NewLogLines
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 _OTHER_RUNS = (
     "abort-if", "dry-run", "fault", "fault-start", "fault-stop", "rate", "require", "schedule", "seed", "stale",
@@ -37,7 +36,6 @@ def run(call: Call, typed: Mapping[str, object]) -> int:
     options = _options(call, typed)
     for flag in ("report", "junit"):
         write_file(call, flag, "", mode="a")
-    repair_timeouts()
     with contextlib.ExitStack() as cleanup:
         if call.wants_data:
             cleanup.enter_context(contextlib.redirect_stdout(sys.stderr))

@@ -46,7 +46,6 @@ from nomadpy.cli.progress.chaos import show_plan, show_results, watched_run
 from nomadpy.cli.progress.stderr_tail import NewLogLines
 from nomadpy.local.application import application_files
 from nomadpy.models.faults import KILL_TASK
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 
 def run(call: Call) -> int:
@@ -66,7 +65,6 @@ def run(call: Call) -> int:
     logs = NewLogLines()
     for flag in ("report", "junit"):
         write_file(call, flag, "", mode="a")
-    repair_timeouts()
     # Only the results go to stdout, so that -json can be piped.
     with contextlib.ExitStack() as cleanup:
         if call.wants_data:

@@ -56,7 +56,6 @@ def nodes(call: Call) -> int:
     from nomadpy.runtime.clock import SystemClock
     from nomadpy.runtime.entropy import SystemEntropy
     from nomadpy.runtime.errors import NomadError
-    from nomadpy.runtime.event_loop.timeouts import repair_timeouts
     from nomadpy.simulator.nodes import SimulatedNodes, simulated
 
     clock, entropy = SystemClock(), SystemEntropy()
@@ -75,7 +74,6 @@ def nodes(call: Call) -> int:
             clock=clock,
             entropy=entropy,
         )
-        repair_timeouts()
         asyncio.run(fleet.run(_print_progress))
     except KeyboardInterrupt:
         return 0

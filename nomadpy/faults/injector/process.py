@@ -30,7 +30,6 @@ from nomadpy.models.faults import KINDS
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import InvalidRequestError, NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
-from nomadpy.runtime.event_loop.timeouts import repair_timeouts
 
 PREDECESSOR_S = 2.0
 """How long to wait for the previous fault of the same family to end, so that faults can run back to back."""
@@ -141,7 +140,6 @@ class FaultProcess:
 
 def _main() -> None:
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=Order)
-    repair_timeouts()
     asyncio.run(FaultProcess(order, os.fdopen(int(sys.argv[1]), "wb", buffering=0)).run())
 
 

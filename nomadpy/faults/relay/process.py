@@ -23,6 +23,7 @@ from nomadpy.faults.relay import redirect
 from nomadpy.faults.relay.connection import Connection, reset_on_close
 from nomadpy.faults.relay.messages import Begin, Begun, Event, Ready
 from nomadpy.faults.relay.window import Window
+from nomadpy.runtime.event_loop.accept import accept_connection
 
 MAX_CONNECTIONS = 1000
 MAX_LINE_BYTES = 64 << 10
@@ -79,7 +80,7 @@ class _Relay:
 
     async def _accept(self, listener: socket.socket, tasks: asyncio.TaskGroup) -> None:
         while True:
-            caller, _ = await asyncio.get_running_loop().sock_accept(listener)
+            caller, _ = await accept_connection(listener)
             if len(self._connections) >= MAX_CONNECTIONS:
                 reset_on_close(caller)
                 caller.close()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from types import MappingProxyType
 from typing import Any
 
 from nomadpy.importers.aurora.values import Budget, Functions, Struct
@@ -18,7 +17,7 @@ BatchUpdateStrategy QueueUpdateStrategy VariableBatchUpdateStrategy SequentialTa
 
 
 def library(
-    budget: Budget, environment: Mapping[str, str] = MappingProxyType({})
+    budget: Budget, environment: Mapping[str, str] = frozendict()
 ) -> dict[str, Any]:
     """Return Aurora's objects, units and schema types, plus a few Python built-ins."""
 

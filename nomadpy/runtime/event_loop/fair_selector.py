@@ -14,13 +14,9 @@ import select
 import selectors
 import socket
 from collections.abc import Callable
-from concurrent.futures import Executor
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from nomadpy.runtime.clock import SystemClock
-
-_T = TypeVar("_T")
-_Ts = TypeVarTuple("_Ts")
 
 
 class TrafficClass(enum.Enum):
@@ -119,19 +115,6 @@ class FairLoop(asyncio.SelectorEventLoop):
     def __init__(self, selector: FairSelector | None = None) -> None:
         self.selector = selector or FairSelector()
         super().__init__(self.selector)
-
-    def run_in_executor(
-        self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts
-    ) -> asyncio.Future[_T]:
-        return super().run_in_executor(executor, _without_stop_iteration, lambda: func(*args))
-
-
-def _without_stop_iteration(function: Callable[[], _T]) -> _T:
-    """Python 3.11 cannot store a StopIteration in a future, which then never completes: its caller would wait forever."""
-    try:
-        return function()
-    except StopIteration as cause:
-        raise RuntimeError("a function in a thread raised StopIteration") from cause
 
 
 def new_loop() -> asyncio.AbstractEventLoop:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import MappingProxyType
 from typing import NamedTuple
 
 from nomadpy.models.calls.services import ServiceTraffic
@@ -68,10 +67,10 @@ class Facts(NamedTuple):
     image_errors: Mapping[ImageKey, str]
     database_of: Callable[[Snapshot, HostVolume], Database | None]
     host_copies: Sequence[HostCopy] = ()
-    requests: Mapping[str, RequestFigures] = MappingProxyType({})
+    requests: Mapping[str, RequestFigures] = frozendict()
     releases_of: Callable[[Snapshot, str, Sequence[str]], Sequence[ReleaseMark]] = lambda *_: ()
-    dependency_reports: Mapping[str, str] = MappingProxyType({})
-    error_onsets_ns: Mapping[tuple[str, str], int] = MappingProxyType({})
+    dependency_reports: Mapping[str, str] = frozendict()
+    error_onsets_ns: Mapping[tuple[str, str], int] = frozendict()
 
 
 class Problem(NamedTuple):

@@ -1,6 +1,6 @@
-"""A persistent hash trie in pure Python, with the part of the `immutables.Map` API that tables use.
+"""A persistent hash trie in pure Python, which is the map under every table.
 
-`immutables` publishes no wheels for Python 3.14 or later, and installing must not need a compiler. The alternatives with wheels cost
+`immutables` has no wheels for our Python, and installing must not need a compiler. The alternatives with wheels cost
 more: the pure Python `immutables.map` walks bitmap nodes in bytecode, and `rpds` needs four times the memory and iterates
 twenty times slower. Here the leaves are ordinary dicts, so lookups, copies and iteration mostly run in C.
 """

@@ -11,20 +11,14 @@ write, and every transaction would pay that for each index. Sorting all keys cos
 from __future__ import annotations
 
 import itertools
-import sys
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from nomadpy.state.engine.hash_trie import Map, MapMutation
 from nomadpy.state.engine.ordered import SortedKeys, Span
-
-# immutables has no wheels for newer versions, where it is not installed for type checks either.
-if sys.version_info < (3, 14) and not TYPE_CHECKING:
-    from immutables import Map, MapMutation
-else:
-    from nomadpy.state.engine.hash_trie import Map, MapMutation
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")

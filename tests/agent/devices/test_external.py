@@ -182,8 +182,8 @@ for line in sys.stdin:
     assert not Path(f"/proc/{first}").exists()
 
 
-# Too deep for our code, but not for the JSON decoder. From Python 3.12, comprehensions use no stack frames.
-DEEP = 900 if sys.version_info < (3, 12) else 1200
+# Too deep for our code, but not for the JSON decoder.
+DEEP = 1200
 
 
 @pytest.mark.parametrize(

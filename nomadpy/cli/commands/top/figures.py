@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -42,8 +41,8 @@ class Sample(NamedTuple):
     allocs: list[Row]
     used: dict[str, Use]
     silent: dict[str, str]
-    tasks: Mapping[str, Mapping[str, Use]] = MappingProxyType({})
-    health: Mapping[tuple[str, str], str] = MappingProxyType({})
+    tasks: Mapping[str, Mapping[str, Use]] = frozendict()
+    health: Mapping[tuple[str, str], str] = frozendict()
 
 
 class Gatherer:

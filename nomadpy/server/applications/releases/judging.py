@@ -9,7 +9,6 @@ import statistics
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from http import HTTPStatus
-from types import MappingProxyType
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -70,7 +69,7 @@ class Evidence(NamedTuple):
     is_conclusive: bool = False
     failure: ReleaseFailure | None = None
     disturbance: str = ""
-    trials: Mapping[str, Trial] = MappingProxyType({})
+    trials: Mapping[str, Trial] = frozendict()
     is_outage: bool = False
     notes: tuple[str, ...] = ()
     slowness: str = ""
