@@ -4,8 +4,6 @@ Requests forwarded by a server are already authorized. For requests to the clien
 resolve the token. The result is cached for a few seconds, or longer while no server is reachable.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.acl.permission_cache import SharedRights
@@ -111,7 +109,7 @@ class TokenCheck:
         request = AccessRequest(token=token)
         try:
             return await self._caller.call(access.IDENTIFY, request, timeout_s=ASK_TIMEOUT_S)
-        except (ConnectionLostError, DeadlineError):
+        except ConnectionLostError, DeadlineError:
             if not retry:
                 raise
         return await self._caller.call(access.IDENTIFY, request, timeout_s=ASK_TIMEOUT_S)

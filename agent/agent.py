@@ -1,7 +1,5 @@
 """The complete client: the core (core_agent.py), and the list of its features."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 from nomadpy.agent.backups import feature as backups

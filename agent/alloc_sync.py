@@ -8,8 +8,6 @@ A snapshot restore or a loss of quorum can roll back the servers' state and drop
 the client resends everything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

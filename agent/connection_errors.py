@@ -1,7 +1,5 @@
 """Describe a failed HTTP request without aiohttp's own text, which may include the request's headers."""
 
-from __future__ import annotations
-
 import os
 
 import aiohttp

@@ -3,8 +3,6 @@
 The core registers the node, runs its allocations and reports their status. It imports no feature: agent.py adds those.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence

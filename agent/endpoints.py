@@ -3,8 +3,6 @@
 Bodies are JSON in the HTTP API's format. Requests are authorized before they reach these handlers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping

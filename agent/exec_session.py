@@ -4,8 +4,6 @@ In:  {"stdin":{"data":"<base64>"}}, {"stdin":{"close":true}}, {"tty_size":{"heig
 Out: {"stdout":{"data":...}}, {"stderr":{...}}, {"exited":true,"result":{"exit_code":0}}; one message per chunk.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 
 import msgspec

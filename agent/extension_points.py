@@ -4,8 +4,6 @@ The core (core_agent.py) reads these and never names a feature. Each feature add
 feature.py. The daemon connects the features that need the host's network through `Extensions` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any

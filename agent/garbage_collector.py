@@ -6,8 +6,6 @@ An allocation is collected only after the servers acknowledge its terminal statu
 migrating disk is kept until its replacement has started, unless an operator collects that very allocation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

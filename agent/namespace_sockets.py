@@ -1,7 +1,5 @@
 """Open sockets inside an allocation's network namespace, leaving the caller in its own namespace."""
 
-from __future__ import annotations
-
 import os
 import socket
 

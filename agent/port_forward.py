@@ -5,8 +5,6 @@ then send {"data": BASE64} and finally {"close": true}, and the caller sends {} 
 caller that it can disconnect without losing data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Register a node's RPC handlers, and guard the calls that arrive while the agent starts or stops."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The settings of a client, as the daemon derives them from its configuration files."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.artifact.settings import ArtifactSettings

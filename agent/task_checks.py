@@ -1,7 +1,5 @@
 """Check a task's driver options and artifact sources with the code that will read them on a node."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ Variable names match Nomad's. NOMAD_TASK_CERT_FILE, NOMAD_TASK_KEY_FILE, NOMAD_T
 nomadpy extensions that come from the task's credentials. Paths are as the task sees them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

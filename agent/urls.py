@@ -1,7 +1,5 @@
 """Encode a URL for use in an HTTP request."""
 
-from __future__ import annotations
-
 from urllib.parse import quote, urlsplit
 
 from yarl import URL

@@ -1,7 +1,5 @@
 """Explain how to grant a job access to a variable that its task was not allowed to read."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

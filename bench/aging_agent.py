@@ -3,8 +3,6 @@
 Each line on the socket is the clock's new offset in seconds. The reply is a JSON line with the size of the state.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

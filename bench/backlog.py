@@ -8,8 +8,6 @@ virtual second apart, so the leader's periodic work is included. Sockets, the di
 Exits with 1 if the longest queue costs more than twice as much as the shortest.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Compare counts with the limits in budgets.toml."""
 
-from __future__ import annotations
-
 import math
 import re
 import tomllib

@@ -10,8 +10,6 @@ metrics. The second table uses ten-task jobs: identical ones, 200 different ones
 one scoring pass with columns. Results are one thread's CPU time, best of several runs, on a warm node table.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import heapq

@@ -1,7 +1,5 @@
 """Measurements of two products, and the table that compares their medians."""
 
-from __future__ import annotations
-
 import enum
 import statistics
 from collections.abc import Iterable

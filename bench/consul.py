@@ -7,8 +7,6 @@ block on a separate key, and later on a separate service. A response for an unch
 Connection and rate limits are off on both sides.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

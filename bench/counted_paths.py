@@ -1,7 +1,5 @@
 """The operations whose function calls `counts` counts."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json

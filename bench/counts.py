@@ -12,8 +12,6 @@ With --compare, the exit status is 1 if a path makes more calls than the toleran
 count exceeds its limit in budgets.toml. Without a PATH, that includes an idle host's modules and processes, and needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import cProfile

@@ -1,7 +1,5 @@
 """The certificates and ACL token of a benchmark cluster, in the same form for every product."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import tempfile

@@ -5,8 +5,6 @@ python -m bench.dependencies [--jobs 50] [--dispatches 1000] [--at-once 5] [--se
 Every task logs its start and exit to a shared journal, so the checks do not rely on what the servers report.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

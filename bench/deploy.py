@@ -11,8 +11,6 @@ Each round deploys a new project with a new base image, which gzip shrinks to 40
 Both wait for the health checks. During a change, one service gets a request every 50 ms. Everything runs on an isolated host.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client

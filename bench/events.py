@@ -7,8 +7,6 @@ subscribers. --stalled subscribers never read the response. Prints write and del
 CPU time, and the number of subscribers that missed events, which must be 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -10,8 +10,6 @@ scheduler runs in-process, and a job that does not fit is not retried.
     ./run bench fragmentation --trace PATH --jobs openb_pod_list_multigpu50.csv --seeds 1-3
 """
 
-from __future__ import annotations
-
 import argparse
 import concurrent.futures
 import multiprocessing

@@ -7,8 +7,6 @@ five services of the first ten, and five more on the full host, are added one at
 idle agent would have used in that time. "Commands" are the programs that the agent ran, such as CNI plugins and nft.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client

@@ -6,8 +6,6 @@ Both sides run in this process over memory buffers. The host's OpenSSL configura
 OPENSSL_CONF=/dev/null to measure the library's default.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ssl

@@ -3,8 +3,6 @@
 The maximum latency plus the heartbeat interval bounds the server's longest event loop stall.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -3,8 +3,6 @@
 Holds are measured in thread CPU time, so other processes have little effect on them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

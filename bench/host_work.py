@@ -3,8 +3,6 @@
 Each product gets an isolated host with a private Docker daemon, and is driven by its own CLI.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import statistics

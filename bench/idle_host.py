@@ -4,8 +4,6 @@ The host has its own network, mount and PID namespaces, so this machine's Docker
 does the standard library, which differs between Python versions.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

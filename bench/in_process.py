@@ -3,8 +3,6 @@
 Each job is registered, scheduled and applied before the next, as with a single evaluation worker.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.jobs.job import EphemeralDisk, Job, TaskGroup
 from nomadpy.models.jobs.resources import RequestedDevice, Resources

@@ -8,8 +8,6 @@ X-Forwarded-Proto, and `option httplog` to a file. The ingress runs its generate
 from other work on the machine. Two more tables compare the ingress with itself once a route has forward auth to a service that approves immediately.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

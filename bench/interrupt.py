@@ -1,7 +1,5 @@
 """Clean up a benchmark's processes when it is interrupted."""
 
-from __future__ import annotations
-
 import signal
 
 

@@ -3,8 +3,6 @@
 The host has no route out, and its empty /run hides this machine's Docker. Its processes end with the module.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@
 Requests are answered with generated rows, and the cost is the scripts' CPU time per frame, from the browser's trace.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Callable

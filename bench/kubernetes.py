@@ -1,7 +1,5 @@
 """The placement work of `side_by_side` on a Kubernetes control plane, whose nodes are only API objects."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -10,8 +10,6 @@ checkout. All are measured in the same run, so compare only the ratios.
   processes time heartbeats to the server and requests to the client, which share an event loop with its heartbeats.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -6,8 +6,6 @@ One state machine applies encoded entries, as a follower does. The real schedule
 three events of a real agent's started task. Memory is what Python has allocated (tracemalloc), indexes included.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import time

@@ -6,8 +6,6 @@ The first scrape loads every group, and 1% of the groups change before each late
 the event loop is blocked.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import time

@@ -8,8 +8,6 @@ need for outbound traffic, and one without any firewall. `iperf3` measures each 
 ratio is the median of each round's ratio, because other work on the machine affects neighboring runs alike.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@
 The nodes register over Nomad's msgpack RPC and send heartbeats until the process is stopped.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import ipaddress

@@ -6,8 +6,6 @@ Uses real servers, simulated nodes and HTTP frameworks. An offer counts once it 
 first declined individually, then in batches, and finally accepted with one task each.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ server over plain HTTP, using only fields that Nomad supports.
 ./run bench packing --algorithms binpack,balanced --seeds 11,21,22 --against http://127.0.0.1:4646
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -12,8 +12,6 @@ using only fields that Nomad supports, and prints both results. Everything is cl
 server's jobs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

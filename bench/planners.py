@@ -7,8 +7,6 @@ a `spread` block are more expensive to schedule. Both modes use the same cluster
 followers' schedulers are toggled through the API. A conflict is a plan that was not fully applied.
 """
 
-from __future__ import annotations
-
 import argparse
 import concurrent.futures
 import os

@@ -8,8 +8,6 @@ new connection. Other clients read a job, a node or the leader's address once pe
 their latencies, and the numbers of nodes marked down and of elections, which must both be 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

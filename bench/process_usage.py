@@ -1,7 +1,5 @@
 """Read the CPU time, memory and wakeups of agents and their helper processes from Linux."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

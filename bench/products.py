@@ -1,7 +1,5 @@
 """Start agents of Nomad or nomadpy on loopback, with the same configuration."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

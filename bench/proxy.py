@@ -8,8 +8,6 @@ relative to the direct route, and CPU is the proxies' time per request. The last
 throughput.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

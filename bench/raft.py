@@ -7,8 +7,6 @@ per command on the leader and one follower. It then measures linearizable reads,
 killing the leader to the next write.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -10,8 +10,6 @@ adds a second server that is queried with a client token and a policy. With --tu
 so that background load affects them equally.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

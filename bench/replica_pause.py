@@ -3,8 +3,6 @@
 It needs root, Debian's postgresql package, and five times the database's size in /var/tmp, whose file system it measures.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

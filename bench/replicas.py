@@ -6,8 +6,6 @@ pages in 1% of the files, with 1 ms between writes. Transfers use TLS and pass t
 transfer, relative to the 10 seconds before it. The stop time is the longest gap between its writes during `volume move`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

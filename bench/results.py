@@ -9,8 +9,6 @@ through the log, as `operator snapshot restore` does. The process fails if it ne
 Exits with 1 if a result is missing or wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import concurrent.futures

@@ -6,8 +6,6 @@ The application is deployed with `cluster init` and `up` on an isolated host, an
 first. A ratio above 1 is better.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

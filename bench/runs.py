@@ -8,8 +8,6 @@ memory   A task copies its input to its output, on one server and two clients. R
          memory rose above its level after a small run.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import hashlib

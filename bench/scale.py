@@ -15,8 +15,6 @@ Each phase prints one row: its time, the CPU time of all servers, the memory and
 servers' event loops (holds.py), and the elections. The right number of those is 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The work that `side_by_side` gives to servers: variable writes, registrations, job placement and reads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Packages come from a local disk, so downloads cost nothing. The hosts share this machine's cores. The products alternate.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -18,8 +18,6 @@ Parts that compare with other orchestrators:
 See bench/README.md for the method.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import os

@@ -1,7 +1,5 @@
 """A one-host cluster from `cluster init`, with a private Docker daemon. Use it only on an isolated host."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A TCP relay on loopback with the bandwidth and latency of a remote link. It needs no netem, and drops no packets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -7,8 +7,6 @@ nomadpy is one agent with a data directory and one worker from the SDK, and Cele
 measured with one caller, and the rate with eight. The products alternate.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

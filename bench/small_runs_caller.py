@@ -5,8 +5,6 @@
 Prints the latency of every request, in seconds, as JSON.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import multiprocessing

@@ -6,8 +6,6 @@ Every run starts a new `nomadpy agent -dev` on free ports. Wall times depend on 
 A warm-up run compiles bytecode into a separate directory.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client
@@ -77,7 +75,7 @@ class DevAgent:
             connection.request("GET", path)
             response = connection.getresponse()
             return json.loads(response.read()) if response.status == 200 else None
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             return None
         finally:
             connection.close()

@@ -1,7 +1,5 @@
 """Benchmark the state store: `python bench/state.py`. Prints the best of several runs in milliseconds."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The work that `side_by_side` gives to clients: starting tasks, and idling with and without them."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -4,8 +4,6 @@ Everything from the request's bytes to the Raft log is the product's code. Socke
 so the same requests always run the same code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -6,8 +6,6 @@ Run it on the only host of a test cluster, logged in. IMAGE is a local BusyBox i
 until the same server responds. It uses ports 18080 and 18081, and a job and a stack whose names start with `bench-`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client

@@ -8,8 +8,6 @@ spurious wakeups, which must be 0, and the server's resource usage. A write chan
 and when it is scheduled.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

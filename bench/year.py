@@ -11,8 +11,6 @@ Exits with 1 if a column's peak in the last third of the run exceeds its peak in
 has a column and a limit of its own, because it is deleted in segments of 16 MiB.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Entry point of the fault injection kit: python jepsen-style/run.py --help."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Async tests run on virtual time, or on the real loop when marked real_time; a test that leaves a task behind fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -190,8 +188,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         directory = selection.file_name(item.path).partition("/")[0]
         if directory in _REAL or item.get_closest_marker("real_time"):
             item.add_marker(pytest.mark.flaky(reruns=1))
-
-
 
 
 @pytest.hookimpl(tryfirst=True)

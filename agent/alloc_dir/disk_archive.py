@@ -10,8 +10,6 @@ are never traversed, and bytes and entries are limited. The archive is extracted
 into place only if it is complete and its checksum matches.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -3,8 +3,6 @@
 The old node keeps the data until the replacement has started, so an interrupted transfer is retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil
@@ -103,7 +101,7 @@ class DiskMigration:
                 if not terminal(source):
                     raise DiskGoneError("it is still running")
                 size = await self._transfer(alloc.id, source)
-            except (DiskGoneError, ArchiveError):
+            except DiskGoneError, ArchiveError:
                 raise
             except NomadError as cause:
                 log.warning(

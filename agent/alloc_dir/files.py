@@ -5,8 +5,6 @@ first opened with O_PATH, which has no side effects. It is read only if the kern
 file inside the directory and not a secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Account for the umask and mount options that an operator chose for the client's directories."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -8,8 +8,6 @@ The stage is a tmpfs in the agent's part of the allocation directory. Its path f
 process can release it. Everything here blocks and raises OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

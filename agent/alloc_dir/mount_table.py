@@ -1,7 +1,5 @@
 """Read mount tables, and identify a file regardless of the bind mount or mount namespace it is reached through."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import NamedTuple

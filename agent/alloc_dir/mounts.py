@@ -1,7 +1,5 @@
 """List and detach the host's mounts, and mount overlays. All functions block and raise OSError."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

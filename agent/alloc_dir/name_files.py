@@ -1,7 +1,5 @@
 """Generate the hosts and resolv.conf files for an allocation's network. Pure, except for `host_resolv_conf`."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

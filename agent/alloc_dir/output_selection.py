@@ -1,7 +1,5 @@
 """Choose which entries of an output directory are kept, and explain why the others are left out. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

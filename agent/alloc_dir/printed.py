@@ -1,7 +1,5 @@
 """Find what a task printed since its last start, in its rotated log files. All methods block, and raise OSError."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

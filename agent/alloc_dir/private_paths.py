@@ -1,7 +1,5 @@
 """The host paths that no isolated task may see, whatever the operator's other settings allow."""
 
-from __future__ import annotations
-
 import glob
 import os
 

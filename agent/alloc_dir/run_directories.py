@@ -1,7 +1,5 @@
 """The input and output directories of an allocation. Tasks control them, so no link is followed. All functions block."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

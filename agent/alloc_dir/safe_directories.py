@@ -1,7 +1,5 @@
 """Create, read and remove directories whose contents a task controls. All functions block."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

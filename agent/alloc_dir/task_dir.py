@@ -7,8 +7,6 @@ Names and modes match Nomad's. `secrets` is a tmpfs if the agent can mount one, 
 Symlinks that a task could have created are never followed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 The cache key includes the full source, headers and options, so knowing a checksum is not enough to get a file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Verify a download against the checksum in the job."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -4,8 +4,6 @@ Other tasks in the allocation may already be running and can create symlinks any
 therefore opened without following symlinks, and all operations are relative to those file descriptors.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import posixpath

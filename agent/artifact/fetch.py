@@ -4,8 +4,6 @@ The work happens in a staging directory that only the agent can access. A failed
 destination.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import functools

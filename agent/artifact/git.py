@@ -4,8 +4,6 @@ Git runs without user configuration, prompts or submodules. As in Nomad, it uses
 unless the operator sets `artifacts.isolate_git`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii

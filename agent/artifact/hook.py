@@ -1,7 +1,5 @@
 """Download a task's artifacts before it first starts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

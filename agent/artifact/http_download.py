@@ -4,8 +4,6 @@ Every address is checked at connect time, so neither DNS nor a redirect can bypa
 environment variables are honored; with a proxy, it is the proxy that decides what can be reached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -77,7 +75,7 @@ def check_host(host: str, settings: ArtifactSettings) -> None:
         try:
             # Forms such as 127.1 and 2130706433, which the HTTP client may connect to without resolving them.
             host = socket.inet_ntoa(socket.inet_aton(host))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
     settings.check_address(host)
 

@@ -3,8 +3,6 @@
 Uses AWS Signature Version 4 with an empty body, as documented by Amazon.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import hashlib
 import hmac

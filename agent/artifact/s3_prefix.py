@@ -1,7 +1,5 @@
 """Download every object below a prefix of an S3 bucket into a directory."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Artifact settings, and the error raised by every step of a download."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import msgspec

@@ -7,8 +7,6 @@
 take from it. Getter parameters are removed from the URL and merged with the job's `options`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit, urlunsplit
 

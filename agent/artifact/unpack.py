@@ -4,8 +4,6 @@ Paths and links must stay inside the directory, devices and pipes are rejected, 
 and bytes are counted as they are written, so a decompression bomb cannot fill the disk.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

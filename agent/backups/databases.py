@@ -1,7 +1,5 @@
 """Run the backup commands of a `nomadpy postgres` member. Its output is untrusted, and so is limited."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

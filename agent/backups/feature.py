@@ -1,7 +1,5 @@
 """Register the client's part of the cluster backup policy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.agent.backups.tasks import PolicyTasks

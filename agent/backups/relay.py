@@ -1,7 +1,5 @@
 """Forward one database's S3 requests to the cluster's storage. A server checks and signs each of them."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Serve the storage relay on the loopback address of each `nomadpy postgres` allocation."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Test a restic repository: restore its newest backup into scratch space, or read back its stored data."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test a destination as this node uses it: with requests that the leader has signed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

@@ -1,7 +1,5 @@
 """Run the tasks of the cluster's backup policy, and call the servers for the databases' relays. Nothing is stored on the host."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -100,7 +98,7 @@ class PolicyTasks:
         call = partial(self._caller.call, methods.AUTHORIZE_DATABASE, timeout_s=AUTHORIZE_TIMEOUT_S)
         try:
             return (await call(msgspec.structs.replace(request, allow_stale=True))).signed
-        except (NotFoundError, PermissionDeniedError):
+        except NotFoundError, PermissionDeniedError:
             return (await call(request)).signed
 
     async def check_storage(self, context: object, request: StorageCheck) -> TaskResult:  # noqa: ARG002

@@ -1,7 +1,5 @@
 """A small client for the HTTP API of an external Consul agent."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl
@@ -154,7 +152,7 @@ class ConsulClient:
 def _decoded(data: bytes) -> Any:
     try:
         return msgspec.json.decode(data) if data.strip() else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ConsulFailedError("the response is not JSON; check consul.address") from None
 
 

@@ -3,8 +3,6 @@
 IDs do not use Nomad's prefix, because a Nomad client that shares the Consul agent removes such services unless it runs them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Everything that a client does with an external Consul, behind one object that exists only if `consul.external` is set."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Mapping

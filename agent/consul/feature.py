@@ -1,7 +1,5 @@
 """Register the integration with an existing Consul."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Changes are sent immediately. A periodic resync compares Consul's list with ours
 and removes what a crashed nomadpy agent left behind.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

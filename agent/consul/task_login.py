@@ -1,7 +1,5 @@
 """Give a task a Consul token of its own, if it has the identity `consul_default`."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

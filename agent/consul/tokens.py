@@ -3,8 +3,6 @@
 Tokens are stored on disk before they are used, so that a restarted agent reuses them and can still log them out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Register CSI plugins and volumes."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -9,8 +9,6 @@ Unlike generated Python code, a descriptor set works with every protobuf version
 csi.proto in the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

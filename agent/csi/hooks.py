@@ -1,7 +1,5 @@
 """Supervise tasks with a `csi_plugin` block, and unmount an allocation's CSI volumes when it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 import weakref

@@ -1,7 +1,5 @@
 """The sockets and directories that a client shares with CSI plugins. The simulator replaces `PluginHost`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

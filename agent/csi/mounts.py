@@ -5,8 +5,6 @@ even if the servers have revoked the claim. The claim is verified before every t
 and may have cost the node its claim.
 """
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 import weakref

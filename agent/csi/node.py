@@ -1,7 +1,5 @@
 """A client's CSI components, and the controller calls that it makes for the servers."""
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 import weakref

@@ -1,7 +1,5 @@
 """The CSI plugins that run on this node: their health, their capabilities, and calls to them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """How a component describes a dependency to the monitor."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol, runtime_checkable
 

@@ -1,7 +1,5 @@
 """Check that the disks with a client's data accept writes."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Decide from a dependency's readings whether it has failed. Pure: times are inputs, in monotonic seconds."""
 
-from __future__ import annotations
-
 from nomadpy.agent.dependencies.base import Dependency, Reading
 from nomadpy.models.nodes.dependencies import FAILED, FAILING, RESTARTED, DependencyFailure
 

@@ -1,7 +1,5 @@
 """Kill a helper process that no longer responds, and so cannot report its own PID."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -1,7 +1,5 @@
 """Probe every dependency of a client, kill the hung ones that can be restarted, and describe the node accordingly."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import NoReturn

@@ -4,8 +4,6 @@ A plugin discovers devices and describes what a task needs to use them. The sche
 reservation is requested on every task start and is never released.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, runtime_checkable

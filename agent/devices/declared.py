@@ -1,7 +1,5 @@
 """Devices declared in the client configuration, for hardware that needs no discovery."""
 
-from __future__ import annotations
-
 import asyncio
 import stat
 from collections.abc import Sequence

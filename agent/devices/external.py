@@ -6,8 +6,6 @@ triggers an immediate fingerprint. A plugin that exits, times out or writes inva
 Its stdin closes when the agent exits, and it must then exit too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

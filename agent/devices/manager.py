@@ -4,8 +4,6 @@ Each plugin is fingerprinted at its own interval, and immediately when it report
 failing, its devices are marked unhealthy: running tasks continue, but no new ones are placed on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 

@@ -4,8 +4,6 @@ A GPU is detected once it appears in /proc/driver/nvidia/gpus. Missing hardware 
 Attribute and stat names and units match Nomad's NVIDIA plugin. GPUs partitioned with MIG are treated as whole GPUs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Mapping, Sequence

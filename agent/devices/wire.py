@@ -12,8 +12,6 @@ stats         result {"devices": [{"vendor", "type", "name", "instances": {ID: {
 Attributes and stats may be numbers, booleans or strings. A string such as `16 GiB` is a quantity.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Answer DNS queries for service names. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

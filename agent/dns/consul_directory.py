@@ -9,8 +9,6 @@
 | `NAME.virtual.consul` | the address that a transparent proxy intercepts |
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -1,7 +1,5 @@
 """Fetch the names of the `consul` domain from the servers, once something on the node needs them. Runs in the agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Give the node's DNS server to Docker tasks outside bridge mode, so that they resolve `.consul` names too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

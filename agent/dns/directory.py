@@ -17,8 +17,6 @@
 | `HEX.addr.nomad` | the address itself; targets of SRV |
 """
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import re

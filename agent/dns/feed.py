@@ -1,7 +1,5 @@
 """Fetch service names from the servers and add them to the proxy's table. Runs in the agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Forward queries for other domains, unchanged, to upstream DNS servers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -62,7 +60,7 @@ class Forwarder:
     async def _query(self, data: bytes, server: Address, *, stream: bool) -> bytes:
         try:
             return await (self._query_tcp if stream else self._by_udp)(data, server)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return b""
 
     def _servers(self) -> list[Address]:

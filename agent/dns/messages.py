@@ -4,8 +4,6 @@ The same process also relays connections, so a message must take only microsecon
 hundred times slower on responses with many instances.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 from collections.abc import Iterable

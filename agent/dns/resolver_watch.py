@@ -1,7 +1,5 @@
 """Tell an outage of the upstream DNS servers from a domain that is slow to resolve."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.agent.dns.forward import Forwarder

@@ -1,7 +1,5 @@
 """Serve DNS over UDP and TCP in the proxy process."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ipaddress
@@ -217,7 +215,7 @@ class NameServer:
                         await writer.drain()
             finally:
                 writer.close()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             # The client disconnected or was idle for too long.
             client.close()
         finally:

@@ -1,7 +1,5 @@
 """DNS settings, including the addresses to listen on."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Collection, Mapping
 

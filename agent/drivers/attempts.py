@@ -1,7 +1,5 @@
 """Find and remove the attempts of supervised tasks without their handles, through supervisor records and cgroups."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import NamedTuple

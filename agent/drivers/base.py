@@ -4,8 +4,6 @@ The runner manages tasks only through this protocol. All of a driver's persisten
 after an agent restart, `recover(handle)` must be enough to wait for, signal and stop the task.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import IO, Any, Protocol, runtime_checkable

@@ -1,7 +1,5 @@
 """Optional interfaces through which built-in drivers clean up after failures. Not part of the plugin API."""
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 from nomadpy.agent.drivers.base import TaskConfig, TaskPaths

@@ -4,8 +4,6 @@ An HCL block arrives as a list of maps, even if there is only one. Scalars are c
 directions: "5" is accepted as a number, and 5, 1.5 and true are accepted as strings.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import types

@@ -1,7 +1,5 @@
 """Check that a container engine can report on its containers."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.agent.dependencies.base import Reading

@@ -5,8 +5,6 @@ allocation's supervisor starts the container through an OCI runtime and becomes 
 processes. The supervisor writes the logs and outlives the agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 They use the settings of `plugin "exec"`, so a job cannot avoid its restrictions by choosing another driver.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """The operator's settings for the `exec` driver."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.drivers.isolation.capabilities import DEFAULT_CAPS

@@ -3,8 +3,6 @@
 A task's config scripts its behavior; see MockTaskConfig.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

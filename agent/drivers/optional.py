@@ -1,7 +1,5 @@
 """Create the drivers whose runtime most nodes lack: `java`, `podman` and `qemu`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from typing import Any
 

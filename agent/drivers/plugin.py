@@ -6,8 +6,6 @@ blocking calls to a thread with `asyncio.to_thread`. Optional interfaces, such a
 agent/drivers/base.py.
 """
 
-from __future__ import annotations
-
 import abc
 from collections.abc import AsyncIterator
 from typing import Any

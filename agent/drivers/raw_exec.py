@@ -4,8 +4,6 @@ Disabled by default. State that must survive an agent restart is in `.nomadpy/` 
 supervisor's socket and one record per task start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

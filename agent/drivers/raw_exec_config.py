@@ -1,7 +1,5 @@
 """The config schema for `raw_exec` tasks. The CLI uses it to validate job files, so keep its imports small."""
 
-from __future__ import annotations
-
 import msgspec
 
 

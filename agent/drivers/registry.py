@@ -1,7 +1,5 @@
 """The node's built-in and third-party drivers, by name, created from the client configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterator, Mapping

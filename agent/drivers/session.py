@@ -1,7 +1,5 @@
 """Merge an exec session's output and exit status into one event stream."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 

@@ -5,8 +5,6 @@ Drivers keep a note of each running task's main process in its allocation direct
 daemon/systemd.py. It marks each task before signaling it, so the next agent does not mistake exit code 0 for finished work.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json
@@ -75,7 +73,7 @@ class TaskNotes:
         try:
             with open(self._prefix + _NOTE, encoding="utf-8") as file:
                 return Note(**json.load(file))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return None
 
     def mark_interrupted(self) -> None:

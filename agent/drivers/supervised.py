@@ -4,8 +4,6 @@ State that must survive an agent restart is in `.nomadpy/` in the allocation dir
 one record per task start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fnmatch
 import functools

@@ -1,7 +1,5 @@
 """Run a program on a pseudoterminal or pipes, and exchange its input and output as events."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

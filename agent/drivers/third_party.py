@@ -4,8 +4,6 @@ If a package fails to import or rejects its configuration, its driver is reporte
 Exceptions and return values of the wrong type become a DriverError that names the driver.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping

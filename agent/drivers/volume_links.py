@@ -4,8 +4,6 @@ Unlike a bind mount, a symlink cannot cause the volume's contents to be deleted 
 cannot be read-only, so read-only mounts are rejected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """The interfaces between leases, watchdogs and task runners."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import NamedTuple, Protocol
 

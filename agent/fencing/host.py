@@ -1,7 +1,5 @@
 """Start and control the watchdog processes of a real host, one for each allocation with a lease."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

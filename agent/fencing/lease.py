@@ -1,7 +1,5 @@
 """Hold the lease of one allocation: renew it, allow starts only under it, and stop the allocation when it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

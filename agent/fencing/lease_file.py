@@ -3,8 +3,6 @@
 It is overwritten in place, so that renewals work on a full disk. A watchdog outlives agent upgrades, so the layout is frozen.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import zlib
@@ -23,7 +21,7 @@ def read(fd: int) -> tuple[float, float] | None:
     """Return both times, or None if the content is incomplete or from before a reboot."""
     try:
         signal_s, kill_s, checksum = _LAYOUT.unpack(os.pread(fd, _LAYOUT.size, 0))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     return (signal_s, kill_s) if checksum == _checksum(signal_s, kill_s) else None
 

@@ -4,8 +4,6 @@ Usage: python -I -S watchdog.py FD ALLOCATION_DIRECTORY [CGROUP...]. FD is the l
 is running. After the deadline it keeps looking for tasks, because a start may have been in progress.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json

@@ -3,8 +3,6 @@
 Only a host whose firmware identifies it as an EC2 instance is queried, so other hosts send no request and wait for no timeout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

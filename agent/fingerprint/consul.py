@@ -1,7 +1,5 @@
 """The `consul.*` node attributes of the built-in catalog, named as Nomad names those of a Consul agent."""
 
-from __future__ import annotations
-
 from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.model import Config
 from nomadpy.models.consul.catalog import AUTO_ADVERTISE, CONSUL_VERSION

@@ -3,8 +3,6 @@
 Uses the rated or maximum frequency, because the current frequency varies with load and a node's capacity must not.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import platform

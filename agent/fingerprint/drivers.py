@@ -1,7 +1,5 @@
 """Fingerprint driver health and attributes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from nomadpy.agent.drivers.base import DriverFingerprint

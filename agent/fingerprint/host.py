@@ -1,7 +1,5 @@
 """Fingerprint the kernel, operating system, cgroups, hostname, signals and nomadpy version."""
 
-from __future__ import annotations
-
 import platform
 import socket
 import uuid

@@ -1,7 +1,5 @@
 """Fingerprint the host's memory."""
 
-from __future__ import annotations
-
 import psutil
 
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part

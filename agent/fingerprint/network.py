@@ -1,7 +1,5 @@
 """Fingerprint the network interface that tasks use, its addresses and speed, and the configured host networks."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from typing import TYPE_CHECKING
@@ -134,6 +132,6 @@ def _speed(device: str) -> int:
     try:
         with open(f"/sys/class/net/{device}/speed", encoding="ascii") as file:
             speed = int(file.read())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return DEFAULT_SPEED_MBITS
     return speed if speed > 0 else DEFAULT_SPEED_MBITS

@@ -1,7 +1,5 @@
 """Inputs and results of fingerprinters."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.jobs.resources import NetworkResource

@@ -3,8 +3,6 @@
 A fingerprinter that fails is logged and skipped, so it never prevents the agent from starting.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Protocol

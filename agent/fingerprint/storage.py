@@ -1,7 +1,5 @@
 """Fingerprint the allocation disk and the host volumes available to jobs."""
 
-from __future__ import annotations
-
 import os
 
 import psutil

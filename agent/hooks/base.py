@@ -14,8 +14,6 @@ which must be saved before the side effect it describes. State found at agent st
 passed to the next `prepare`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import Generic, Protocol, TypeVar
 

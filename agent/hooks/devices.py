@@ -3,8 +3,6 @@
 Runs on every start, but not when a running task is restored. Reservations do not need to be released.
 """
 
-from __future__ import annotations
-
 from nomadpy.agent import task_env
 from nomadpy.agent.devices.base import DeviceError
 from nomadpy.agent.devices.manager import Devices

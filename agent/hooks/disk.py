@@ -4,8 +4,6 @@ The tasks start with an empty disk only if the data is gone, and the allocation'
 cannot be transferred, the allocation fails, and its replacement tries again.
 """
 
-from __future__ import annotations
-
 import itertools
 from functools import partial
 

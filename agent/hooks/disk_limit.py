@@ -15,8 +15,6 @@ Host volumes count as causes of disk pressure, so a minor offender is not evicte
 `host_volumes.enforce`, the writers of such a volume fail if it exceeds its declared size.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

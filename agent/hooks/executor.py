@@ -1,7 +1,5 @@
 """Run the hooks of one task or allocation in order, each with its own timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Generic, Protocol, TypeVar

@@ -1,7 +1,5 @@
 """Fetch a task's certificate and identity tokens before it starts, and renew them while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -4,8 +4,6 @@ The clock starts when the allocation reaches the node, so it includes setup, wai
 downtime. `shutdown_delay` and `kill_timeout` are additional. A changed limit takes effect immediately.
 """
 
-from __future__ import annotations
-
 from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.task_env import group_of
 from nomadpy.runtime.clock import Clock

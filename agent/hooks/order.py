@@ -4,8 +4,6 @@ Allocation hooks run before task hooks, so shared resources such as the network 
 appends the hooks that need a real host, such as the network and the Task API.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from nomadpy.agent.alloc_dir.disk_migration import BringsDisk

@@ -1,7 +1,5 @@
 """Write a dispatched job's payload to `local/<file>` in each task that requests it."""
 
-from __future__ import annotations
-
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 

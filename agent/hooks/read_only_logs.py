@@ -1,7 +1,5 @@
 """Keep isolated tasks from changing their allocation's logs."""
 
-from __future__ import annotations
-
 from nomadpy.agent.drivers.base import TaskMount
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 

@@ -1,7 +1,5 @@
 """Register services while they are reachable, and run their health checks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

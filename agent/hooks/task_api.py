@@ -1,7 +1,5 @@
 """Serve the HTTP API on a Unix socket in each task's `secrets` directory, for use with its workload identity."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, SetupError, TaskHook

@@ -1,7 +1,5 @@
 """Render a task's templates before it starts, and again when their inputs change."""
 
-from __future__ import annotations
-
 from nomadpy.agent.hooks.base import (
     AllocHook,
     HookedAlloc,

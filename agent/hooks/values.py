@@ -4,8 +4,6 @@ The values include secrets, so they are not stored on disk. They are encrypted i
 directory, which is in memory, and only the key is in the hook's state. The task can neither read nor alter them.
 """
 
-from __future__ import annotations
-
 import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -62,7 +60,7 @@ class ValuesHook(TaskHook):
         try:
             data = await self._directories.read(subject.alloc.id, subject.task.name, FILE)
             plaintext = ChaCha20Poly1305(state.saved).decrypt(_NONCE, data or b"", None)
-        except (InvalidTag, OSError, DirectoryError):
+        except InvalidTag, OSError, DirectoryError:
             subject.say(
                 f"{FILE} is missing or was changed: services and checks cannot use values from templates and secrets"
                 " until the task restarts"

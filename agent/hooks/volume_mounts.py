@@ -1,7 +1,5 @@
 """Resolve a task's volume_mount blocks to host directories. Pure."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Describe what tasks need from the host firewall, and store it across agent restarts."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 
@@ -45,7 +43,7 @@ def load(state_dir: Path) -> Access | None:
     """Return the saved access, or None if there is none. The agent rebuilds a damaged file."""
     try:
         return msgspec.json.decode((state_dir / STATE_FILE).read_bytes(), type=Access)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

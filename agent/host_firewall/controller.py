@@ -1,7 +1,5 @@
 """Keep the host firewall's exceptions in line with the node's listeners, and restore them after a firewall reload."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

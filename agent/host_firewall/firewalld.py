@@ -4,8 +4,6 @@ Recent versions lock their nftables table, so it cannot be edited like the other
 which discards the operator's runtime rules. Docker binds its own bridges, and fails to start if they are in another zone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

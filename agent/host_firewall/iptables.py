@@ -3,8 +3,6 @@
 Forwarding needs nothing here: Docker and the CNI firewall plugin insert their own rules at the top of FORWARD.
 """
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.agent.host_firewall.access import Access

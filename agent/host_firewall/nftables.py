@@ -1,7 +1,5 @@
 """Read and edit the operator's nftables tables. Functions that run `nft` block and raise OverlayError."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Find the host's active firewalls, and reconcile their exceptions for tasks. Everything blocks and raises OverlayError."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Iterator

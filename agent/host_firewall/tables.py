@@ -1,7 +1,5 @@
 """Model nftables and iptables filter tables, and find where a chain starts to deny by default. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field

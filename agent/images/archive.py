@@ -1,7 +1,5 @@
 """Wrap an image's blobs in an archive for `docker load`, without the layers that the daemon already has."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import tarfile

@@ -4,8 +4,6 @@ Each namespace has its own restic repository, with one snapshot per image. The l
 an old one belongs to an image that was deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

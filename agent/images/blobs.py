@@ -4,8 +4,6 @@ A blob gets its final name only after its digest is verified and its data is syn
 reveals nothing about another namespace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Register this node's share of the cluster's images."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Clients have no RPC port, so a server relays each transfer between two of them over their mutual TLS connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

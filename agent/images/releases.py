@@ -1,7 +1,5 @@
 """Serve the leader's requests about the images of releases: resolve a tag, fetch an image in advance, or copy it into the blob store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tarfile

@@ -1,7 +1,5 @@
 """Read the output of `docker save`, in its legacy or OCI layout. Only zstd layers are extracted to disk."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import hashlib
@@ -35,7 +33,8 @@ UNREADABLE = (
     OverflowError,
     RecursionError,
     tarfile.TarError,
-    zlib.error, zstd.ZstdError,
+    zlib.error,
+    zstd.ZstdError,
 )
 
 

@@ -4,8 +4,6 @@ While two versions overlap, a page from one can name a script that only the othe
 an update needs no reload, but HAProxy keeps a copy of a request only if it is for an asset and the route has several instances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.models.network.ingress import Route

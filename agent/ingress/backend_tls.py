@@ -1,7 +1,5 @@
 """Close the routes whose CA certificates this node cannot load, since HAProxy would reject every team's configuration."""
 
-from __future__ import annotations
-
 import functools
 import ssl
 
@@ -28,6 +26,6 @@ def with_usable_cas(routes: list[Route], problems: list[str]) -> list[Route]:
 def _loads(pem: str) -> bool:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
-    except (ssl.SSLError, TypeError, ValueError):
+    except ssl.SSLError, TypeError, ValueError:
         return False
     return True

@@ -3,8 +3,6 @@
 A route's backend is `route:NAMESPACE:SERVICE:NUMBER`, and its servers are `ALLOC_ID:stable:HASH` or `ALLOC_ID:canary:HASH`.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re
@@ -64,7 +62,7 @@ def endpoint(address: str, port: int) -> str:
     family, prefix = (socket.AF_INET6, "ipv6") if ":" in address else (socket.AF_INET, "ipv4")
     try:
         text = socket.inet_ntop(family, socket.inet_pton(family, address))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return f"{prefix}@{text}:{port}" if 0 < port < 65536 else ""
 

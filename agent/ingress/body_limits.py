@@ -4,8 +4,6 @@ Only a Lua filter can count a body while it streams, and HAProxy 2.6 is not safe
 So these requests first pass through a backend that has only the filter, and then enter the routing again as a new stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

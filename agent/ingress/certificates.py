@@ -1,7 +1,5 @@
 """Keep the certificates that HAProxy serves: the servers' bundles, and the operator's file for `host_names`."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ssl
@@ -114,7 +112,7 @@ class Certificates:
         if self._saved is None:
             try:
                 self._saved = msgspec.json.decode(path.read_bytes(), type=Bundles)
-            except (FileNotFoundError, msgspec.DecodeError):
+            except FileNotFoundError, msgspec.DecodeError:
                 self._saved = Bundles()
         return self._saved
 

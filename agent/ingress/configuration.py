@@ -8,8 +8,6 @@ Requests for `proxy { host_names }` services are forwarded to the built-in proxy
 queues requests for a route that has no instance, and wakes a job that is scaled to zero.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterable, Iterator

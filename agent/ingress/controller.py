@@ -1,7 +1,5 @@
 """Keep HAProxy in step with the route table, and run it only while there are routes or host names."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -292,7 +290,7 @@ class IngressController:
             await self.access_log.keep_up()
             running = (await haproxy.api.worker(), text)
             return running == self._synced and not haproxy.is_log_full
-        except (HaproxyError, OSError):
+        except HaproxyError, OSError:
             return False
 
     async def _reconcile(self, problems: list[str]) -> None:
@@ -354,7 +352,7 @@ class IngressController:
         if worker is None or worker.mark != config.mark or self._synced is None or self._withheld:
             try:
                 await self._load(program, config, worker)
-            except (HaproxyError, OSError):
+            except HaproxyError, OSError:
                 if worker is not None and worker.mark != config.mark:
                     await self._withhold(worker, config, site.routes, problems)
                 raise

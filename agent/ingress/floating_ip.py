@@ -3,8 +3,6 @@
 The servers only list the peers. keepalived runs the election, so failover needs neither the servers nor the agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Find, start, reload and stop HAProxy. It outlives the agent, which finds it again through its statistics socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 WebSockets, event streams and gRPC streams can stay open indefinitely, so HAProxy tracks them in a table, and they are left out.
 """
 
-from __future__ import annotations
-
 import collections
 import csv
 import re

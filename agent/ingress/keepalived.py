@@ -1,7 +1,5 @@
 """Configure, start and stop keepalived. It outlives the agent, which finds it again through its PID file."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

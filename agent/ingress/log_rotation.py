@@ -4,8 +4,6 @@ HAProxy 2.6 clears O_APPEND on its output, so after a truncation it would contin
 is undone where the kernel allows it. Elsewhere, the hole takes no space, and is neither counted nor copied.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Measure each service's ingress requests, errors and latency from HAProxy's statistics."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import csv

@@ -4,8 +4,6 @@ Text from users goes into files, or is hex-escaped into a single word. txn.step 
 that a block changes only the responses that pass back through it. txn.uri is the request's target before `strip_path`.
 """
 
-from __future__ import annotations
-
 import bisect
 import ipaddress
 import math

@@ -1,7 +1,5 @@
 """Pieces of HAProxy's configuration that routes and their middleware share. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.agent.ingress.body_limits import COUNTED

@@ -1,7 +1,5 @@
 """Query and change a running HAProxy through its statistics socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The client options that concern HAProxy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

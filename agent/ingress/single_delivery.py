@@ -9,8 +9,6 @@ that nothing was processed. No setting turns that off, so these requests get con
   through an internal listener, as the first request of a new connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 POOL_NAMES_SINCE = (3, 0)

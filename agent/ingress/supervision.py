@@ -1,7 +1,5 @@
 """Report HAProxy's failures as those of a dependency, and kill it if it hangs. controller.py starts it again."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.agent.dependencies.base import Dependency, Reading

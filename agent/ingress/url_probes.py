@@ -1,7 +1,5 @@
 """Request a stack's pages for the leader that judges its release: through this node's ingress and ports, or from an instance."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

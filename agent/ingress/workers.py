@@ -4,8 +4,6 @@ The statistics socket passes to the new worker, but a connection from before the
 exiting. So its last requests can be counted. HAProxy closes such a connection once it has been idle for 10 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

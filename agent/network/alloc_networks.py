@@ -9,8 +9,6 @@ The caller stores the attachment record and saves it before each step. The recor
 after a reboot.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil
@@ -114,7 +112,7 @@ class AllocNetworks:
         try:
             with open(os.path.join(self.folder(container), _RECORD), "rb") as file:
                 return msgspec.json.decode(file.read(), type=Record)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
 
     def create(self, record: Record) -> None:

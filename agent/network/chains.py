@@ -4,8 +4,6 @@ A chain is a CNI network configuration list: {"name", "cniVersion", "plugins": [
 previous plugin's result. Pure, except for `load`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

@@ -4,8 +4,6 @@ Connections to the node's address and to a bridge gateway are redirected there t
 look for the local Consul agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

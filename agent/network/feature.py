@@ -1,7 +1,5 @@
 """Register the address at which other nodes reach this one. The daemon connects the rest of networking, which needs a real host."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

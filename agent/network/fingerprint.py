@@ -5,8 +5,6 @@ therefore tested once between two temporary namespaces. One stands in for the ho
 touched.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import ipaddress

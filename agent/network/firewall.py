@@ -9,8 +9,6 @@ agents:
 | nat | masquerade traffic from tasks to other networks | replies need a route back |
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Tell whether any nftables rule has changed, without starting `nft`."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable
@@ -37,6 +35,6 @@ def _generation() -> int | None:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as sock:
             sock.send(_REQUEST)
             kind, attribute, value = _RESPONSE.unpack_from(sock.recv(256, socket.MSG_DONTWAIT))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     return value if (kind, attribute) == (_NEW_GENERATION, _GENERATION_ID) else None

@@ -8,8 +8,6 @@
 | `cni/NAME` | a namespace connected by the operator's CNI network NAME |
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

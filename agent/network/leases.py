@@ -1,7 +1,5 @@
 """Free the addresses that CNI's host-local plugin leaks in a power cut."""
 
-from __future__ import annotations
-
 import fcntl
 from pathlib import Path
 from typing import Any
@@ -25,7 +23,7 @@ def remove_empty_leases(chain: dict[str, Any]) -> None:
             for lease in directory.iterdir():
                 if is_ip(lease.name) and not lease.read_bytes().strip(b"\0"):
                     lease.unlink()
-    except (FileNotFoundError, BlockingIOError):
+    except FileNotFoundError, BlockingIOError:
         return
     except OSError as error:
         log.warning("failed to free leaked addresses", path=directory, error=str(error))

@@ -4,8 +4,6 @@ A bind mount on a file keeps a namespace alive without a process. util-linux's `
 so no agent thread ever leaves its own namespace. All functions block.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

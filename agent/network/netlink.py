@@ -1,7 +1,5 @@
 """Split netlink datagrams. Fault processes use this, so it must stay quick to import."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

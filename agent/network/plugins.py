@@ -4,8 +4,6 @@ Implements CNI specification 0.4.0, which every distribution's plugins support. 
 environment variables and JSON configuration from stdin, and prints its result as JSON to stdout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -176,7 +174,7 @@ class Plugins:
                 timeout=_VERSION_TIMEOUT_S,
                 check=False,
             )
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return ""
         release = _RELEASE.search(version_output.stdout + version_output.stderr)
         return release[1] if release else str(supported[-1]) if supported else ""
@@ -187,5 +185,5 @@ def _reason(done: subprocess.CompletedProcess[str]) -> str:
     try:
         error = json.loads(done.stdout)
         return ": ".join(str(error[key]) for key in ("msg", "details") if error.get(key))
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return (done.stderr or done.stdout).strip()[-500:] or f"exit code {done.returncode}"

@@ -1,7 +1,5 @@
 """Client settings for allocation networking."""
 
-from __future__ import annotations
-
 import msgspec
 
 PACKAGED = "/usr/lib/cni"

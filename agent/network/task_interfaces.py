@@ -1,7 +1,5 @@
 """Tell the interfaces that lead to this host's tasks from those that lead to other hosts. All functions block."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re
@@ -65,7 +63,7 @@ def _container_bridges() -> set[str]:
     """Return the bridges that have only containers attached, such as those of an operator's CNI networks."""
     try:
         links = json.loads(run("ip", "-json", "link"))
-    except (OverlayError, ValueError):
+    except OverlayError, ValueError:
         return set()
     ports = [(link["master"], link["ifname"]) for link in links if "master" in link]
     shared = {master for master, name in ports if not name.startswith("veth")}

@@ -4,8 +4,6 @@
 they only allow or block. They match a packet's addresses from before DNAT, but cannot match its interface.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

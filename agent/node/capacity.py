@@ -5,8 +5,6 @@ If capacity dropped below the allocated amount, the node would count as overload
 its in-place updates. Servers never allocate more than a node advertises, so this has no effect otherwise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec

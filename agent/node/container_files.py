@@ -3,8 +3,6 @@
 An engine walks a container's files to measure them, so that happens only while their disk is getting full.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Mapping

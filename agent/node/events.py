@@ -1,7 +1,5 @@
 """Send node events from a client to the servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Grants come only from the servers. They are matched against the config before in
 interpolated one, so a variable cannot select or widen a grant.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Drain this node before its agent exits."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 
@@ -68,7 +66,7 @@ async def _progress(agent: Client, request: NodeLeave) -> LeaveReply:
     while True:
         try:
             return await agent.caller.call(nodes.LEAVE, request, timeout_s=_CALL_TIMEOUT_S)
-        except (NotFoundError, PermissionDeniedError):
+        except NotFoundError, PermissionDeniedError:
             raise
         except NomadError:
             if agent.clock.monotonic() >= deadline_s:

@@ -1,7 +1,5 @@
 """A node's metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from nomadpy.agent.state.local_state import LocalState

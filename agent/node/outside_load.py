@@ -3,8 +3,6 @@
 Every report is a Raft write. Samples stay on the client, and a steady host reports nothing after it registers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import Awaitable, Callable, Iterable

@@ -4,8 +4,6 @@ Pressure is a node attribute that only the client sets. It is independent of `no
 a placement.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

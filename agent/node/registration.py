@@ -1,7 +1,5 @@
 """Register this node with the servers, and send its heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Keep the files that a stack's service has written in sync with the servers, so that they outlive its allocation."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

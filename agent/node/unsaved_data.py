@@ -1,7 +1,5 @@
 """Report an imported container that seems to keep data outside its volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 import re

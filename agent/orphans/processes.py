@@ -4,8 +4,6 @@ Paths alone prove nothing, because another agent may use the same data directory
 The lease watchdog imports this module without site-packages.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Remove the processes, containers, cgroups, mounts and networks of this client that no allocation owns."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Hold back a task while a process that should have exited can still write to one of its volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Sequence

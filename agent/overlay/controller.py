@@ -1,7 +1,5 @@
 """Join the cluster network, follow the other nodes' changes, rotate the key, and repair the host."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Find out whether this host can take part in the cluster network. All functions block."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket
@@ -70,7 +68,7 @@ def policy_routes() -> list[str]:
         listed = json.loads(
             run("ip", "-4", "-json", "route", "show", "table", "all", "type", "unicast")
         )
-    except (OverlayError, ValueError):
+    except OverlayError, ValueError:
         return []  # The node reports a missing `ip` when it joins the cluster network.
     return [route["dst"] for route in listed if "table" in route and route["dst"] != "default"]
 

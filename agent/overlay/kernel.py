@@ -3,8 +3,6 @@
 Everything here outlives the agent, and nothing is recreated that is already right, so a restart drops no packets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

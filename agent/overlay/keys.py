@@ -1,7 +1,5 @@
 """Generate and store the node's WireGuard keys. The private keys never leave the host."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 
@@ -41,7 +39,7 @@ def load(path: Path) -> list[Key]:
     """Return the stored keys, oldest first; none if the file is missing or damaged. Raises OSError."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=list[Key])
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return []
 
 

@@ -1,7 +1,5 @@
 """Tell the client's other components whether the node takes part in the cluster network."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import IPv4Address, IPv4Network
 

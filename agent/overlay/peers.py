@@ -1,7 +1,5 @@
 """The node's copy of the subnet table, kept on disk so that the network is restored after a reboot without servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -66,7 +64,7 @@ class Journal:
         try:
             for line in self._path.read_bytes().splitlines():
                 table.apply(msgspec.json.decode(line, type=NetworkChanges))
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             pass
         return table
 

@@ -4,8 +4,6 @@ Each peer has one route. Two nodes use WireGuard if both have it, and otherwise 
 addresses are of the same family.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network

@@ -3,8 +3,6 @@
 The state is saved, so a rebooted node closes its ports before its tasks restart, even without a server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Collection

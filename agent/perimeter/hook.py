@@ -1,7 +1,5 @@
 """Hold back an allocation's tasks until outsiders cannot reach its private ports, and its tasks cannot reach cloud metadata."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 

@@ -1,7 +1,5 @@
 """Load a node's perimeter into the kernel, where it outlives the agent. All methods block."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

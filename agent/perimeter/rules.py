@@ -4,8 +4,6 @@ Both match a packet as it arrived, before DNAT, so one rule covers every network
 tasks by their interface, which cannot be forged. The policies go by source address, but survive a flush of the ruleset.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The state is saved with each change, so a restarted agent can repair the rules without a server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

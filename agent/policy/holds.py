@@ -4,8 +4,6 @@ The kernel drops the refusal, so the client retransmits its SYN, and each attemp
 Holds expire in the kernel, so they end even if the agent is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from nomadpy.agent.policy.nft_script import TABLE, Set

@@ -1,7 +1,5 @@
 """Load policy rules into the kernel, and detect their removal. All methods block and raise OverlayError."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import socket

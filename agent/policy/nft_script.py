@@ -1,7 +1,5 @@
 """Describe nftables objects, and compute the transaction that turns one ruleset into another. Pure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 TABLE = "nomadpy_policy"

@@ -1,7 +1,5 @@
 """Give imported containers the raw sockets that `ping` needs, where they cannot forge traffic with them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 The container engine pulls from the host's network, so the kernel's policy rules do not apply to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -12,8 +12,6 @@ The rules are in the host's network namespace, out of the tasks' reach.
 Job and namespace names appear only as hashes, so user text never becomes nftables syntax.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Collection, Iterable

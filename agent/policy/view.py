@@ -1,7 +1,5 @@
 """What a node knows about its own and other allocations' addresses. Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.network.alloc_networks import Record, addresses

@@ -1,7 +1,5 @@
 """Find the task that saturates the host's disk, from the kernel's pressure and cgroup v2 statistics."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from pathlib import Path

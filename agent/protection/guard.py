@@ -3,8 +3,6 @@
 The kernel acts only when it has no page cache left, which can take minutes of thrashing, and it knows nothing about growth or volumes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Make a helper program such as restic give way to the tasks and the platform."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Decide which task a shortage of memory kills. Pure."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import deque

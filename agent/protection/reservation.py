@@ -1,7 +1,5 @@
 """Start to reserve the platform's share once the node's work fits next to it, and keep it from then on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Divide a host's memory and process IDs between the platform and its tasks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 
@@ -61,7 +59,7 @@ def zfs_cache_bytes() -> int:
         rows = (line.split() for line in _ZFS_STATS.read_text(encoding="ascii").splitlines())
         stats = {row[0]: row[-1] for row in rows if row}
         return max(0, int(stats["size"]) - int(stats["c_min"]))
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         return 0
 
 

@@ -1,7 +1,5 @@
 """Choose the instance that gets the next connection. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Container, Mapping, Sequence
 

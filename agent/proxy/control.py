@@ -1,7 +1,5 @@
 """The proxy's control socket, and the handover request that a new process sends to replace the old one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -55,7 +53,7 @@ class Control:
                 async with asyncio.timeout(REQUEST_S):
                     body = await receive(sock)
                 status, handed = await self._handle(msgspec.json.decode(body, type=Request))
-            except (OSError, msgspec.MsgspecError):
+            except OSError, msgspec.MsgspecError:
                 # The agent disconnected, or sent a request that this version does not support.
                 return
             try:
@@ -77,7 +75,7 @@ async def take_over() -> tuple[Status, list[socket.socket]] | None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         try:
             sock.connect(SOCKET)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         async with asyncio.timeout(REQUEST_S):
             await send(sock, _encode(Request(op="hand_over")))

@@ -1,7 +1,5 @@
 """Track which instances recently failed to accept a connection, so that new connections try others first. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 
 from nomadpy.runtime.backoff import doubled

@@ -1,7 +1,5 @@
 """Relay UDP datagrams. Each client sticks to one instance until the flow has been idle for a while."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import socket
@@ -174,8 +172,6 @@ class Datagrams:
         ]:
             self._end(flow)
         self._sweep = self._loop.call_later(SILENT_S / 4, self._drop_idle)
-
-
 
 
 def _reply_source(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:

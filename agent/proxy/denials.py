@@ -1,7 +1,5 @@
 """Name the callers that the proxy rejects in its log, without letting them fill it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Serve Connect's `expose` paths: a port in an allocation's network that lets only some HTTP paths through to a task."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

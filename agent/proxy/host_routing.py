@@ -5,8 +5,6 @@ the certificate. If the operator configures a certificate, the proxy terminates 
 HTTP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -74,7 +72,7 @@ class WebPort:
                 )
             except BlockingIOError:
                 return
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 self._reject(client, b"")
                 return
             selector.drop(client.fileno())
@@ -101,7 +99,7 @@ class WebPort:
                 name = host_of(data)
             except BlockingIOError:
                 return
-            except (OSError, NoNameError):
+            except OSError, NoNameError:
                 name = ""
             # A short read means that the client has closed its side.
             if name is None and len(data) >= client.getsockopt(
@@ -155,7 +153,7 @@ class WebPort:
                 ssl_handshake_timeout=peers.HANDSHAKE_S,
             )
             inner = await asyncio.open_connection(sock=tls_end, limit=CHUNK_BYTES)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             for sock in (client, tls_end, relay_end):
                 sock.close()
             return

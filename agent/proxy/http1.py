@@ -1,7 +1,5 @@
 """What a relay needs to know about HTTP/1, although it carries any protocol. Pure."""
 
-from __future__ import annotations
-
 import re
 
 REQUEST_LINE = re.compile(rb"([A-Z-]{3,20}) [!-\xff]+ HTTP/1\.[01]\r\n")

@@ -1,7 +1,5 @@
 """Resolve instances that are registered with a host name, such as a load balancer's."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 
@@ -89,6 +87,6 @@ async def _look_up(name: str) -> str:
     try:
         async with asyncio.timeout(_LOOKUP_S):
             rows = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return str(rows[0][4][0])

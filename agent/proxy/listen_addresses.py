@@ -1,7 +1,5 @@
 """Determine the proxy's listen addresses, such as bridge gateways."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Collection, Mapping

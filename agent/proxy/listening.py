@@ -1,7 +1,5 @@
 """Open service listeners, hand them over to a new process, and report the ones that failed to open."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Decide which namespaces' services a caller may find by name, when the servers restrict lookups. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.agent.proxy.table import Resident, Table, may_connect
 from nomadpy.models.network.policy import Profile
 from nomadpy.models.nodes.proxy import ProxiedService

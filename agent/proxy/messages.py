@@ -5,8 +5,6 @@ and the response to `hand_over` also carries the listening sockets. Only add fie
 to an older proxy process.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 

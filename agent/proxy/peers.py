@@ -7,8 +7,6 @@ half-close, but a client that has finished sending may still be waiting for a re
 signals end of stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -244,7 +242,7 @@ class Peers:
                 line = await _read_request_line(secure)
                 upstream = self._dial_instance(line, identity_of(secure))
                 await step(secure, lambda: secure.send(_YES))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             with contextlib.suppress(OSError):
                 sock.send(b"-\n")
             for connection in (sock, upstream):

@@ -5,8 +5,6 @@ over the listening sockets, and the old one exits after its last connection clos
 agent's directory is removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

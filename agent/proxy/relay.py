@@ -11,8 +11,6 @@ A client whose reused connection closes without a response assumes an expired ke
 So an HTTP/1 request that is not idempotent gets a 502 if its instance drops it.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import fcntl

@@ -1,7 +1,5 @@
 """Extract the requested hostname from the start of a TLS handshake (SNI) or an HTTP request. Pure."""
 
-from __future__ import annotations
-
 HANDSHAKE = 0x16
 """The first byte of a TLS connection."""
 MAX_BYTES = 32 * 1024

@@ -3,8 +3,6 @@
 asyncio streams use several times as much CPU per message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -62,7 +60,7 @@ class SecureEnd(End):
     def _put(self, data: memoryview) -> int:
         try:
             return self._tls.send(data)
-        except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
+        except ssl.SSLWantWriteError, ssl.SSLWantReadError:
             raise BlockingIOError from None
 
     def _send_chunks(self, data: memoryview) -> int:
@@ -116,7 +114,7 @@ class SecureEnd(End):
         while True:
             try:
                 count = self._tls.recv_into(BUFFER)
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 return
             except OSError:
                 count = 0

@@ -1,7 +1,5 @@
 """Route accepted connections: choose an instance, connect, retry another, or wait for one to appear."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

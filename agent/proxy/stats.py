@@ -1,7 +1,5 @@
 """The per-service counters of the proxy and ingress."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -4,8 +4,6 @@ The agent sends the full table on every change, and `changes` computes which lis
 stays open as long as any service uses its address and port, so updating a service never refuses a connection.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping
 

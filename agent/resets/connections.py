@@ -1,7 +1,5 @@
 """Find this node's connections to other instances: those of its proxy, its ingress and its tasks."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Collection, Iterator

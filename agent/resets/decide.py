@@ -1,7 +1,5 @@
 """Decide which connections to reset. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.agent.resets.connections import Connection

@@ -3,8 +3,6 @@
 Tasks outlive their agent, so a silent node proves nothing. Its connections are reset only once its addresses stop responding.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Collection, Iterable

@@ -4,8 +4,6 @@ A forged reset needs the exact sequence number, which an idle connection does no
 interface, but would cost a process per namespace.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -4,8 +4,6 @@ This bypasses the drivers, whose `stats` cost a request to a supervisor or the D
 formats are those of the kernel's admin-guide/cgroup-v2 and cgroup-v1/memory documents.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence
@@ -58,7 +56,7 @@ class CgroupCounters:
             if len(words) == 1:
                 return int(words[0])
             return int(words[words.index(b"usage_usec") + 1]) * 1000
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def read(self) -> Reading | None:
@@ -70,7 +68,7 @@ class CgroupCounters:
         if self._last is None or cpu_ns != self._last.cpu_ns:
             try:
                 self._last = Reading(cpu_ns, memory_bytes(self._memory_dir))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return None
         return self._last
 

@@ -4,8 +4,6 @@
 and sooner when its disk's usage changes, but for at most 2% of the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

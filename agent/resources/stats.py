@@ -3,8 +3,6 @@
 Calls block for a few milliseconds while psutil reads /proc, so use `asyncio.to_thread` from the event loop.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

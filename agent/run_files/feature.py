@@ -1,7 +1,5 @@
 """Register the input and output files of runs."""
 
-from __future__ import annotations
-
 from nomadpy.agent.core_agent import CoreAgent
 from nomadpy.agent.images.node import NodeImages
 from nomadpy.agent.run_files.hook import RunFilesHook

@@ -1,7 +1,5 @@
 """Give each task of a batch job its input and output directories."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from pathlib import Path

@@ -1,7 +1,5 @@
 """ClientRunFile.ReadLog: read the stdout of a run's task for a server, which has checked the caller's access."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Store what a finished batch allocation left behind: its outputs, its stdout and the end of its stderr."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

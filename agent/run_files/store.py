@@ -1,7 +1,5 @@
 """Move run files between this node's blob store and the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 
@@ -97,7 +95,7 @@ class RunFileStore:
         while True:
             try:
                 result = await step()
-            except (ConflictError, InvalidRequestError, NotFoundError, UnsupportedError):
+            except ConflictError, InvalidRequestError, NotFoundError, UnsupportedError:
                 raise
             except NomadError as error:
                 log.warning("failed to transfer run files; retrying", error=error.message)

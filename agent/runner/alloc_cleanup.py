@@ -1,7 +1,5 @@
 """Remove an allocation from its node: workloads, hook side effects, directories and stored state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

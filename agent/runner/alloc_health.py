@@ -1,7 +1,5 @@
 """Watch an allocation until its health is determined, and store the result. The rules are in health.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

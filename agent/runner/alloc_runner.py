@@ -5,8 +5,6 @@ returns when every task is permanently dead. Canceling `run` leaves the workload
 process restores them from local state. See alloc_health.py for health and alloc_cleanup.py for cleanup.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 

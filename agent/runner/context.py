@@ -1,7 +1,5 @@
 """Dependencies shared by all runners on a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Enforce the client options `user.denylist` and `user.checked_drivers`."""
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -42,7 +40,7 @@ def _identity(user: str) -> int | str:
     """Return the user's ID, or its name if this host does not know it."""
     try:
         return pwd.getpwnam(user).pw_uid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         pass
     try:
         return int(user)

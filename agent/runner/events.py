@@ -4,8 +4,6 @@ Types, details and messages come from Nomad's documentation and from recordings 
 nanoseconds. `Details` repeats the event's fields as strings, because older API clients read them there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -6,8 +6,6 @@ a task fails, a check that fails deployments uses up its retries, a Compose serv
 deadline passes first. The decision is final.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

@@ -5,8 +5,6 @@ tasks start when every main task has started, and poststop tasks when all others
 stopped if a task fails, the leader dies, or all main tasks are dead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The interface for components that follow tasks from outside: usage, traces and the memory guard."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol, runtime_checkable
 

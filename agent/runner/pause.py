@@ -1,7 +1,5 @@
 """Track when a task is frozen for a capture of its volumes, so that checks, commands and stops can allow for it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """Wait for an allocation's predecessors on any node, and keep their disks for it. The rules are in models/allocations/handover.py."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Nothing is stored. After an agent restart, the driver compares the task's real limits with its allocation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -4,8 +4,6 @@ Follows Nomad's documented `restart` block: `attempts` restarts are allowed per 
 gives up and mode `delay` waits until the interval ends. Each delay gets up to 25% jitter.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.runner.events import WITHIN_POLICY

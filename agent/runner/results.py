@@ -1,7 +1,5 @@
 """The interface through which a runner stores what a finished batch allocation left behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

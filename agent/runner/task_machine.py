@@ -8,8 +8,6 @@ a task with a stored handle starts in `recovering`. The runner (task_runner.py) 
 before executing the accompanying instructions.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

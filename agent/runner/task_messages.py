@@ -1,7 +1,5 @@
 """Events and instructions of the task state machine. Pure values."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.drivers.base import DriverNetwork, ExitResult, TaskHandle

@@ -1,7 +1,5 @@
 """Remove a task from its driver, including after a start or recovery whose outcome is unknown."""
 
-from __future__ import annotations
-
 import contextlib
 
 from nomadpy.agent.drivers.base import Driver, TaskConfig, TaskHandle, TaskPaths

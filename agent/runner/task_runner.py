@@ -5,8 +5,6 @@ they finish. The machine's state is persisted before its instructions run, so af
 can tell what may have happened.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
@@ -222,7 +220,7 @@ class TaskRunner:
                 resource_usage=await driver.stats(self.task_id),
                 timestamp=self._context.clock.now_ns(),
             )
-        except (DriverError, NotFoundError):
+        except DriverError, NotFoundError:
             # The task exited during the call.
             return None
 

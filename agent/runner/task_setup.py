@@ -3,8 +3,6 @@
 Also implements HookedTask, the view of the task that hooks get.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

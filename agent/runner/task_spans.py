@@ -1,7 +1,5 @@
 """Emit the client's spans: a task's preparation, its downloads and its start."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.runner.observers import TaskChange

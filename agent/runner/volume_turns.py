@@ -1,7 +1,5 @@
 """Decide whether a new allocation must wait until a stopping one has released their common host volumes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.jobspec.data_mounts import only_reads_host_paths

@@ -3,8 +3,6 @@
 A query can contain credentials, so no message quotes one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@ The instance metadata service supplies a missing region and credentials. It is q
 operator has configured.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Replacement servers at the old addresses know nothing about the node until a sna
 all its tasks. To prevent that, the client sends its cluster ID, and servers of a different cluster reject it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path
@@ -29,7 +27,7 @@ def stored_cluster_id(state_dir: Path) -> str | None:
         with contextlib.closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as database:
             row = database.execute("SELECT value FROM facts WHERE name = 'cluster_id'").fetchone()
         return msgspec.msgpack.decode(opened(row[0], "fact", "cluster_id"), type=str) if row else ""
-    except (sqlite3.Error, DamagedError):
+    except sqlite3.Error, DamagedError:
         return ""
 
 

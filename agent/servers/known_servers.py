@@ -1,7 +1,5 @@
 """Persist the server list across restarts, because all the configured servers may have been replaced."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

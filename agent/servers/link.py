@@ -4,8 +4,6 @@ Each connection is attached to the node, so any server can send RPCs back to thi
 travel over the same connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

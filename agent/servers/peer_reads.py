@@ -1,7 +1,5 @@
 """Read other nodes and their allocations from the servers, with this node's credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

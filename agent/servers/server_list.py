@@ -4,8 +4,6 @@
 guarantee the request had no effect, so a request is never applied twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -110,7 +108,7 @@ class FailoverCaller:
             except (UnreachableError, NoLeaderError, NotLeaderError) as cause:
                 self._servers.failed(address)
                 last = cause
-            except (ConnectionLostError, DeadlineError):
+            except ConnectionLostError, DeadlineError:
                 self._servers.failed(address)
                 raise
         raise last or UnreachableError("no known servers")

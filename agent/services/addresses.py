@@ -8,8 +8,6 @@
 | `auto` | the driver's if advertised, else the host's; if that is a loopback address, the allocation's | as in that mode |
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 

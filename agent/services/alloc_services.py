@@ -5,8 +5,6 @@ earlier if a prestart task may be waiting for it. Both are deregistered when the
 traffic drains before the tasks exit. A group service also gets no traffic while a task that serves it is being restarted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Iterator

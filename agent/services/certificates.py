@@ -6,8 +6,6 @@ mismatch with `key.pem` should read again. The servers decide which identity a t
 allocation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Protocol

@@ -4,8 +4,6 @@ The statuses are Nomad's `success`, `failure` and `pending`, plus `warning` for 
 Consul provider, for HTTP status 429. In a `strict` check, both are failures.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Literal

@@ -5,8 +5,6 @@ concurrently. First runs are staggered and intervals are jittered, so checks do 
 are grouped into small batches, because a check that has to wake the process costs several times as much.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -3,8 +3,6 @@
 With the agent's own permissions, a template could expose data that the job is not allowed to read.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.services.certificates import Credentials

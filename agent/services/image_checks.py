@@ -1,7 +1,5 @@
 """Present an image's HEALTHCHECK, which the driver runs, as a check of each service that the task provides."""
 
-from __future__ import annotations
-
 import hashlib
 
 from nomadpy.agent import task_env

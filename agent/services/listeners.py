@@ -1,7 +1,5 @@
 """Explain why a check cannot connect, from the TCP ports that its tasks listen on."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """The interface through which services are also registered in an external catalog."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from nomadpy.agent.hooks.base import HookedAlloc

@@ -1,7 +1,5 @@
 """Hold the node's signed identity token, and renew it before it expires."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

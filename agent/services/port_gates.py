@@ -3,8 +3,6 @@
 A gate is a TCP check that stops once its port has opened, and starts over with its task.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.agent.services.check_rules import CheckSpec, Outcome

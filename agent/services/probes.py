@@ -4,8 +4,6 @@ A check connects only to its approved address: redirects are not followed, proxy
 and the path cannot specify another host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import errno

@@ -3,8 +3,6 @@
 A check may connect only where a job's check in the same namespace could. Response bodies never leave the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ servers' copy (nomadpy/state/tables/services.py), and the client resends if it d
 a node being marked down, and snapshot restores.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

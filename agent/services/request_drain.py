@@ -1,7 +1,5 @@
 """Wait until the ingress and the proxies of all nodes have no request in progress at a deregistered instance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

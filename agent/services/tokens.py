@@ -4,8 +4,6 @@ A token is renewed after about two thirds of its lifetime. The renewal time is s
 restarted agent immediately renews tokens that came due while it was down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 

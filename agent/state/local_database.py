@@ -5,8 +5,6 @@ disk, may be temporary, so they leave the file untouched. SQLite detects corrupt
 the data, so each value has a checksum that covers the value and its key.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable

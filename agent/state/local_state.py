@@ -6,8 +6,6 @@ restarts tasks, but refusing to start would lose the whole node, and the file is
 cluster. A single corrupt row is logged and skipped, and any tasks it described are stopped (strays.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import concurrent.futures

@@ -3,8 +3,6 @@
 Servers mark those tasks as lost and reschedule them, so any that kept running would be unmanaged duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 
 from nomadpy.agent.alloc_dir.task_dir import TaskDirectories

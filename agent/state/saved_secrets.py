@@ -3,8 +3,6 @@
 The file is in the task's secrets directory, which is in memory. It is encrypted, because the task can read and write there.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec
@@ -39,7 +37,7 @@ async def load(parts: TemplateParts, subject: HookedTask, state: HookState) -> d
     try:
         data = await parts.directories.read(subject.alloc.id, subject.task.name, _FILE) or b""
         plaintext = _cipher(state).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], None)
-    except (InvalidTag, ValueError, OSError, NomadError):
+    except InvalidTag, ValueError, OSError, NomadError:
         return {}
     return msgspec.msgpack.decode(plaintext, type=dict[str, str])
 

@@ -7,8 +7,6 @@
 Files keep their numbers and offsets, so a reader's position stays valid when the logs move here. All functions block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io

@@ -1,7 +1,5 @@
 """Read one output stream as timestamped lines, across rotation and garbage collection."""
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable

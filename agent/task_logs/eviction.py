@@ -1,7 +1,5 @@
 """Decide which retained logs to delete. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Repair what Docker's log drivers do to a container's output, and detect what cannot be repaired."""
 
-from __future__ import annotations
-
 from nomadpy.agent.drivers.docker.engine import DAEMON_ERROR, DockerEngine, LogFrame
 
 MESSAGE_BYTES = 16 * 1024

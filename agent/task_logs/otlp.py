@@ -4,8 +4,6 @@ The few messages are encoded here, so that shipping needs no protobuf runtime. F
 opentelemetry/proto/logs/v1/logs.proto, and the tests decode the result with those definitions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ stream frames or plain bytes. See drivers/supervisor/rotation.py for writing, en
 files.py for ordinary files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

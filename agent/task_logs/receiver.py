@@ -1,7 +1,5 @@
 """The interface between the log shipper and the protocols that it speaks."""
 
-from __future__ import annotations
-
 import ssl
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Read one task's raw output after its allocation was garbage collected."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 

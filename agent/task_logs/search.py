@@ -1,7 +1,5 @@
 """Merge and filter the logs that one node holds for a job, in short steps that run in a thread."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import re

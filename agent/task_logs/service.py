@@ -1,7 +1,5 @@
 """A client's task log service: it answers searches, retains logs after garbage collection, and ships them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter

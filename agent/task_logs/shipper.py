@@ -4,8 +4,6 @@ The log files are the only buffer, so a slow or dead receiver never blocks a tas
 longer than rotation and retention keep the files, the loss is counted. A checkpoint records what was delivered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

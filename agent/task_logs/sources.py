@@ -4,8 +4,6 @@ Tasks can write to the log directory, so nothing here follows a link or opens a 
 between reads, so readers can neither exhaust the agent's descriptors nor pin deleted files. All methods block.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """All logs on a node: those in allocation directories, and those retained after garbage collection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

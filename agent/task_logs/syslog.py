@@ -1,7 +1,5 @@
 """Send task logs as RFC 5424 syslog messages over UDP, or with octet counting over TCP (RFC 6587) and TLS (RFC 5425)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

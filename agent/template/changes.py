@@ -1,7 +1,5 @@
 """Decide how to notify a task when its templates change. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Read the inputs of Consul's template functions from the built-in catalog and KV store, with the task's identity."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.hooks.base import HookedTask

@@ -1,7 +1,5 @@
 """Resolve the source and destination of a task's template blocks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -9,8 +9,6 @@
 Adjacent parts are concatenated: `a'b'"c"` is `abc`. Blank lines, comments and a leading `export ` are ignored.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

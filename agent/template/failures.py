@@ -4,8 +4,6 @@ A function's error may quote its arguments, which may be secrets or derived from
 are recorded, and whatever the message shares with them is redacted, unless it is written in the template itself.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Mapping

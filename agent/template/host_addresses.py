@@ -1,7 +1,5 @@
 """Read the host's addresses, which are the input of the `sockaddr` template function."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Messages between the agent and the renderer process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

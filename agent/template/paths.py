@@ -5,8 +5,6 @@ host path of one of the task's directories, which is what `${NOMAD_TASK_DIR}` ex
 isolation.
 """
 
-from __future__ import annotations
-
 import posixpath
 
 import msgspec

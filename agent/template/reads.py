@@ -1,7 +1,5 @@
 """Read template inputs: variables and services with the task's identity, and files from its directories."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

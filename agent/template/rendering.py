@@ -3,8 +3,6 @@
 Only the renderer process and tests import this module, because the template engine takes 250 ms to load.
 """
 
-from __future__ import annotations
-
 from nomadpy.agent.template import failures
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.jobspec.template import limits

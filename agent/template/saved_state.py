@@ -1,7 +1,5 @@
 """Template state for a running task, persisted so that a restarted agent knows what the task has already seen."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any

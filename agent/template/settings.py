@@ -1,7 +1,5 @@
 """Client settings for templates."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.alloc_dir.private_paths import PrivatePaths

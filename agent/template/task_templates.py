@@ -1,7 +1,5 @@
 """Render the templates of one task: all before it starts, and those whose inputs change while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -197,7 +195,7 @@ class TaskTemplates:
             return await self._parts.directories.read(
                 self._subject.alloc.id, template.target.folder, template.target.name
             )
-        except (OSError, DirectoryError):
+        except OSError, DirectoryError:
             return None
 
     # -- while the task runs ----------------------------------------------------------------------

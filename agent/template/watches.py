@@ -4,8 +4,6 @@ A watch starts with its first subscriber, stops with its last, and reads with th
 its last value while the servers are unreachable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ A template that loops forever or exhausts memory must not affect the agent or ot
 has a memory limit, and the agent kills it on timeout.
 """
 
-from __future__ import annotations
-
 from nomadpy.agent.template.messages import Rendered, RenderRequest
 from nomadpy.agent.template.rendering import render
 from nomadpy.jobspec.template import limits

@@ -1,7 +1,5 @@
 """Render templates in worker processes that start on demand and exit when idle."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from nomadpy.agent.hooks.base import SetupError

@@ -3,8 +3,6 @@
 Durations come from the monotonic clock, so a jump of the wall clock cannot distort a rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

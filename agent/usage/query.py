@@ -1,7 +1,5 @@
 """Aggregate the stored points of one node into the series that a server requested."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import sqlite3

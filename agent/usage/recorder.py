@@ -5,8 +5,6 @@ tasks are not missed. Everything else is sampled every FINE_STEP_S, and before e
 samples give the node's outside load (agent/node/outside_load.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ and every point is in exactly one tier. The file is separate from `client.db`, s
 ignore it, and it is discarded if it is corrupt.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The part of Vault's HTTP API that applications use, as a read-only view of one task's variables."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping
 from typing import Any

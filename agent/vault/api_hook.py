@@ -1,7 +1,5 @@
 """Give a task with a `vault` block its own address and token for the built-in Vault's HTTP API."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import hmac

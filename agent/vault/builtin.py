@@ -3,8 +3,6 @@
 The servers check each read against the task's workload identity, so a job's Vault `role` or `policies` grant nothing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """A small client for Vault's HTTP API. It also works with OpenBao."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -112,7 +110,7 @@ class VaultClient:
         if status in (200, 204):
             try:
                 return Response(body.decode() or "{}")
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 raise VaultUnavailableError("Vault returned an invalid response") from None
         reason = _reason(body, _secrets_of(request))
         if status == 503 and "sealed" in reason:
@@ -145,7 +143,7 @@ def _secrets_of(request: Request) -> list[str]:
 def _reason(body: bytes, secrets: Iterable[str]) -> str:
     try:
         errors = msgspec.json.decode(body, type=_Errors).errors
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     text = "; ".join(errors)
     for secret in sorted(secrets, key=len, reverse=True):

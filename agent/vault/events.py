@@ -1,7 +1,5 @@
 """Report a task's Vault problems as task events, without repeating them on each retry."""
 
-from __future__ import annotations
-
 from nomadpy.agent.hooks.base import HookedTask
 from nomadpy.agent.vault.client import VaultUnavailableError
 from nomadpy.runtime import logs

@@ -1,7 +1,5 @@
 """Publish a Vault cluster's `vault.*` node attributes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
@@ -76,7 +74,7 @@ async def _health(transport: Transport) -> tuple[_Health | None, str]:
         return None, cause.message
     try:
         health = msgspec.json.decode(body, type=_Health)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None, f"sys/seal-status returned {status} and not Vault's status"
     if not health.initialized:
         return health, "Vault is not initialized"

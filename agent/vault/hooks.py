@@ -1,7 +1,5 @@
 """Log a task in to Vault before it starts, and notify it when its token is replaced."""
 
-from __future__ import annotations
-
 from nomadpy.agent.hooks.base import (
     AllocHook,
     HookedAlloc,

@@ -3,8 +3,6 @@
 `jitter` is a random number from 0 to 1 that keeps tasks from contacting Vault at the same moment.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.vault.client import Response

@@ -1,7 +1,5 @@
 """A blocking Vault client with an operator's token, for commands and for a server's startup."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

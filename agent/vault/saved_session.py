@@ -3,8 +3,6 @@
 They are encrypted into a file in the task's `secrets/` directory, which is in memory. Only the key is in the hook's state.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec
@@ -73,7 +71,7 @@ class SessionFile:
             nonce, sealed = data[:_NONCE_BYTES], data[_NONCE_BYTES:]
             plaintext = ChaCha20Poly1305(self.key).decrypt(nonce, sealed, None)
             return msgspec.msgpack.decode(plaintext, type=SavedSession)
-        except (InvalidTag, ValueError, OSError, DirectoryError):
+        except InvalidTag, ValueError, OSError, DirectoryError:
             return None
 
     async def save(self, session: SavedSession) -> None:

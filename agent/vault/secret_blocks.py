@@ -1,7 +1,5 @@
 """The `vault` provider of a task's `secret` blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 
@@ -61,7 +59,7 @@ async def _read_when_available(
     while True:
         try:
             text: str | None = (await read(dependency, 0)).value
-        except (InvalidRequestError, PermissionDeniedError):
+        except InvalidRequestError, PermissionDeniedError:
             raise
         except NomadError as cause:
             events.failed(f"Waiting for {label}", cause)

@@ -1,7 +1,5 @@
 """Watch the `secret` blocks that have `change_mode = "deploy"`, and report changes so that the servers roll them out."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping

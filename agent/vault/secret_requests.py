@@ -1,7 +1,5 @@
 """Send the requests behind `secret`, `secrets` and `pkiCert`, with consul-template's handling of KV version 2."""
 
-from __future__ import annotations
-
 import json
 import re
 from urllib.parse import unquote

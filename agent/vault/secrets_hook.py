@@ -3,8 +3,6 @@
 The values never appear in a job, plan or event. Only the running task gets them, wherever its definition uses them.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -4,8 +4,6 @@ A session outlives restarts of its task and of the agent, so neither creates new
 the leases. A secret is replaced only by `read`, that is, while a template still uses it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The node's Vault clusters, and the session of each task that uses one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

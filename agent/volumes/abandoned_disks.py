@@ -1,7 +1,5 @@
 """Set aside a sticky or migrating ephemeral disk that no replacement took over, instead of deleting its only copy."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ A copy is never offered to jobs, and only an operator deletes it, unless its rea
 so that the volume can return to this node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

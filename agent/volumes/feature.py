@@ -1,7 +1,5 @@
 """Register host volumes, with their replicas and backups."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple

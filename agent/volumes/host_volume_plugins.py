@@ -6,8 +6,6 @@ exceeds the output limit, its whole process group is killed. Background processe
 output open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -377,7 +375,7 @@ def _decode(plugin: str, raw: bytes, kind: type[T]) -> T:
 def _error_in(raw: bytes) -> str:
     try:
         return msgspec.json.decode(raw, type=_Failed).error
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return ""
 
 

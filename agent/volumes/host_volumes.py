@@ -5,8 +5,6 @@ After a restart, each volume's plugin is run again, because a reboot may have re
 to restore is kept and retried, but is not offered until it succeeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import posixpath

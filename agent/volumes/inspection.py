@@ -4,8 +4,6 @@ Databases have too many formats to list, so this recognizes the files that are n
 state. Tasks control the volume's contents, so the inspection is bounded and follows no symlink.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

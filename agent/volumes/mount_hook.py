@@ -1,7 +1,5 @@
 """Mount the host volumes and CSI volumes that a task requests."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Tasks see only a directory inside the file system, and never the image that the kernel parses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

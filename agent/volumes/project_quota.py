@@ -4,8 +4,6 @@ The file system holds all of the state. A volume's project ID is one of a few th
 projects that an operator assigned are recognized and left alone.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

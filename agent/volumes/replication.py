@@ -1,7 +1,5 @@
 """Serve the replica RPCs, and load the code for captures and replicas only when a node needs it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

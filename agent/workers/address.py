@@ -1,7 +1,5 @@
 """Decide where a worker listens, and where its node may connect. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The interface between a node and the task of one worker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

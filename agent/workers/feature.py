@@ -1,7 +1,5 @@
 """Register warm workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.agent.core_agent import CoreAgent

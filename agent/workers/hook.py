@@ -1,7 +1,5 @@
 """Serve runs to the main task of each worker allocation."""
 
-from __future__ import annotations
-
 from nomadpy.agent.hooks.base import HookedTask, HookState, Prepared, TaskHook
 from nomadpy.agent.workers import address
 from nomadpy.agent.workers.exchange import OpenExchange

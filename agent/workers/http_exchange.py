@@ -1,7 +1,5 @@
 """The HTTP connection to one worker: probe it, send it a run, and store its response."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -74,7 +72,7 @@ class HttpExchange:
             try:
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     return "it responds with status 503" if await self._status() == 503 else ""
-            except (aiohttp.ClientError, OSError):
+            except aiohttp.ClientError, OSError:
                 continue
         return problem
 
@@ -92,7 +90,7 @@ class HttpExchange:
                 while True:
                     try:
                         await self._status()
-                    except (aiohttp.ClientError, OSError):
+                    except aiohttp.ClientError, OSError:
                         was_refused = True
                         await asyncio.sleep(_RECONNECT_S)
                     else:

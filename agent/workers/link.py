@@ -1,7 +1,5 @@
 """A node's calls to the servers about its workers."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 from collections import deque

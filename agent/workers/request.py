@@ -7,8 +7,6 @@
 | Neither | JSON | The body |
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 from urllib.parse import urlencode
@@ -52,7 +50,7 @@ def request_for(assignment: Assignment, read: ReadBlob, entropy: Entropy) -> Req
 def _is_json(data: bytes) -> bool:
     try:
         msgspec.json.decode(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

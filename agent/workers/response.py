@@ -4,8 +4,6 @@ A 2xx response is a success. Its body is the run's stdout, unless it is an attac
 multipart response, that holds for each part. A 5xx, 408 or 429 response is a failure that can be retried, and any other is final.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager

@@ -4,8 +4,6 @@ HTTP has no way to make a program abandon a request. A run that is canceled or o
 end, and then the task is restarted. Its result is reported only when the work has ended one way or the other.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

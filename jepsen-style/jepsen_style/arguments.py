@@ -1,7 +1,5 @@
 """Command-line options and the output of --list."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

@@ -3,8 +3,6 @@
 Exit codes: 0 valid, 1 invalid, 2 unknown, 3 no verdict because the kit failed or was interrupted.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re
@@ -79,7 +77,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ValueError as error:
         sys.stderr.write(f"{error}\n")
         return FAILED
-    except (OSError, RuntimeError, ExceptionGroup, msgspec.MsgspecError):
+    except OSError, RuntimeError, ExceptionGroup, msgspec.MsgspecError:
         traceback.print_exc()
         return FAILED
 
@@ -305,7 +303,7 @@ def run_one(chosen: argparse.Namespace, workload: str, nemesis: str) -> Done:
                 f"the history was saved; to check it, run: ./run jepsen analyze {shlex.quote(str(directory))}"
             )
         raise
-    except (OSError, RuntimeError, ExceptionGroup):
+    except OSError, RuntimeError, ExceptionGroup:
         traceback.print_exc()
         return Done(FAILED, directory)
     results = analyze(directory, _say)

@@ -1,7 +1,5 @@
 """The cluster under test: either nodes that the kit starts, or existing nodes given by address."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl
@@ -54,7 +52,7 @@ def _leader_seen_by(cluster: Cluster, name: str, names_by_rpc: dict[str, str]) -
     client = cluster.client(name, timeout_s=1.0)
     try:
         address = client.send("GET", "/v1/status/leader").body
-    except (NotDoneError, OutcomeUnknownError):
+    except NotDoneError, OutcomeUnknownError:
         return "?"
     finally:
         client.close()
@@ -66,7 +64,7 @@ def _rpc_of(agent: Any) -> str:
     try:
         tags = agent["member"]["Tags"]
         return f"{tags['rpc_addr']}:{tags['port']}"
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return ""
 
 
@@ -348,7 +346,7 @@ class OwnCluster(LocalCluster):
             client = self.client(server, timeout_s=2.0)
             try:
                 response = client.send("GET", "/v1/nodes")
-            except (NotDoneError, OutcomeUnknownError):
+            except NotDoneError, OutcomeUnknownError:
                 continue
             finally:
                 client.close()

@@ -1,7 +1,5 @@
 """Measure an agent's resource usage."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

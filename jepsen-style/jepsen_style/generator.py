@@ -4,8 +4,6 @@ The same seed produces the same requests and faults, but it does not determine w
 schedules are in nomadpy/faults/schedule.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

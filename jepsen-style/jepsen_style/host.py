@@ -1,7 +1,5 @@
 """The process of one node in the cluster under test."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

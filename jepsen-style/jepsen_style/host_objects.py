@@ -3,8 +3,6 @@
 They are read from the host, not from the agents. Each entry is a string that an operator can search for.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterable

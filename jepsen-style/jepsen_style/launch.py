@@ -3,8 +3,6 @@
 The product's own code builds the node, and this module patches it before it runs.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping, Sequence

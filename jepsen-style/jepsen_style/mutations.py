@@ -4,8 +4,6 @@ Each one patches a node after it is built and before it runs (see launch.py). As
 kit's own CA can be patched.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

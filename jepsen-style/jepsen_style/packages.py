@@ -1,7 +1,5 @@
 """Install what a run needs, if `./run jepsen` has allowed that."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Execute one run: start the cluster, apply the workload and faults, heal, and record the history."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math
@@ -450,5 +448,5 @@ class Runner:
 def _accepted(client: NodeClient, path: str) -> bool:
     try:
         return client.send("PUT", path, {"Items": {"value": "true"}}).status == 200
-    except (NotDoneError, OutcomeUnknownError):
+    except NotDoneError, OutcomeUnknownError:
         return False

@@ -1,7 +1,5 @@
 """Named lists of runs, and the summary table of their verdicts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

@@ -5,8 +5,6 @@ belongs to a run: names that the kit generates, directories that the user owns, 
 run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ the same name are merged across policies, and a single `deny` overrides them all
 everything in it, except for the variables and keys that the denying block itself grants.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from nomadpy.acl.permissions import Rights

@@ -1,7 +1,5 @@
 """Check a host name against a namespace's `host_name_config`."""
 
-from __future__ import annotations
-
 from nomadpy.acl.compiled import glob_matches
 from nomadpy.models.access.namespace import ClaimRules, Namespace
 

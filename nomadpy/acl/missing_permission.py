@@ -3,8 +3,6 @@
 The description depends only on the request, so it never reveals whether an object exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.runtime.errors import PermissionDeniedError

@@ -3,8 +3,6 @@
 Responses are encoded once for all callers that share a permissions object (server/kernel/reads/query.py).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The permissions interface that every authorization check uses."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Protocol
 

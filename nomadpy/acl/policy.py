@@ -3,8 +3,6 @@
 The result has the shape of RulesJSON in Nomad's API; `compiled.py` compiles it into permissions.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterable, Iterator, Mapping

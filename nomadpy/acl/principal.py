@@ -1,7 +1,5 @@
 """The authenticated caller of a request."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

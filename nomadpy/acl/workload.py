@@ -5,8 +5,6 @@ attached policy has a rule for, unless one of them denies the namespace. A job t
 another format, such as Compose, gets only the keys that a policy grants.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """The aiohttp application and its route table."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web

@@ -4,8 +4,6 @@ Each request produces two JSON lines: one before it is handled and one before th
 string, the body and the token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
@@ -147,7 +145,7 @@ class AuditLog:
         try:
             async with asyncio.timeout(IDENTIFY_S):
                 principal = await self._identify(token)
-        except (NomadError, TimeoutError):
+        except NomadError, TimeoutError:
             return None
         if principal is None or principal.kind == "open":
             return None

@@ -1,7 +1,5 @@
 """API request bodies, matching the JSON of Nomad's Go structs with the same names."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 Blocking queries that wake together share one body, so the work is done once for all of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import zlib

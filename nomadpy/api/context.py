@@ -1,7 +1,5 @@
 """The API's configuration, the context passed to handlers, and route declarations."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import ssl

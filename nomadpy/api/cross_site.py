@@ -9,8 +9,6 @@ does not send a token automatically.
   Other agents need ACLs or client certificates to prevent this.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Request dispatch: routing, metrics and error responses, for both aiohttp and the fast path in connection.py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -103,7 +101,7 @@ class Entry:
                 if error.subcode:
                     reply.headers[SUBCODE_HEADER] = error.subcode
             return await compressed(request, reply)
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             # The client disconnected.
             raise
         except Exception as error:

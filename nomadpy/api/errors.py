@@ -1,7 +1,5 @@
 """Convert a NomadError into an HTTP response."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from nomadpy.acl.missing_permission import HEADER

@@ -3,8 +3,6 @@
 Nomad's Go SDK decodes an object into Nomad's types and writes it back without our fields, so the server keeps those.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse Consul's transaction and session bodies, which our own API accepts too."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from typing import Any, get_args
@@ -86,7 +84,7 @@ def _operation(position: int, item: Any) -> KVOperation:
         raise UnknownVerbError(f"unknown KV verb {go_quote(verb[:64])}", position=position)
     try:
         value = base64.b64decode(_text(fields, "value").replace("\n", ""), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _malformed("illegal base64 data in Value") from None
     return KVOperation(
         verb=verb,

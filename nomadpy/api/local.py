@@ -1,7 +1,5 @@
 """The interface through which the API queries its own agent. Everything else goes through the Caller."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from nomadpy.models.access.acl_requests import ACLToken, AdminTokenRequest

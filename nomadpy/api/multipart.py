@@ -1,7 +1,5 @@
 """Read a multipart/form-data body piece by piece. Malformed or stalled input raises InvalidRequestError."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """Process metrics: CPU time, memory and open files."""
 
-from __future__ import annotations
-
 import resource
 
 import psutil

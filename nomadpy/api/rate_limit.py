@@ -1,7 +1,5 @@
 """A token bucket rate limit per client address, for expensive requests."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from nomadpy.runtime.errors import DefiniteError

@@ -3,8 +3,6 @@
 Booleans, numbers and durations are parsed as in Go, and error messages match those observed from Nomad.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

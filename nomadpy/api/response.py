@@ -3,8 +3,6 @@
 Streams are never compressed, so that each line is delivered immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any

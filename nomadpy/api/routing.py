@@ -4,8 +4,6 @@ The path is split at slashes before it is decoded, so that names can contain any
 `shop/plan` is the `plan` route of `shop`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Handlers for routes that make a single RPC and return its result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 

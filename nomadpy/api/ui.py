@@ -5,8 +5,6 @@ cache them indefinitely. Each file is read and compressed once, on first request
 /ui/docs/, so a proxy that forwards the UI also forwards its help links.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import html
@@ -95,7 +93,7 @@ class Files:
         """Return a file's plain and compressed contents, or None if it does not exist."""
         try:
             changed_ns = (self._directory / name).stat().st_mtime_ns
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         cached = self._cache.get(name)
         if cached is None or cached[0] != changed_ns:

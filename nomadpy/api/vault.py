@@ -1,7 +1,5 @@
 """Vault's HTTP conventions: its token header, its error bodies and the LIST method."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping

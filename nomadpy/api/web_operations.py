@@ -4,8 +4,6 @@ A worker process runs the same libraries (ui_worker/). It calls back into this a
 every step is authorized and audited as if the user had run the command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import socket

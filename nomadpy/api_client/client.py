@@ -1,7 +1,5 @@
 """The HTTP client shared by all commands, built on http.client with a persistent connection."""
 
-from __future__ import annotations
-
 import errno
 import functools
 import http.client
@@ -246,7 +244,7 @@ class Client:
             connection.sock.settimeout(min(_PIPELINE_TIMEOUT_S, self._read_timeout_s))
             responses = list(exchange(connection, keys, self._headers()))
             connection.sock.settimeout(self._read_timeout_s)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self.close()
             self._can_pipeline = False  # A proxy may not support it.
             return

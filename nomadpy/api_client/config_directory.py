@@ -1,7 +1,5 @@
 """Locate the user's CLI configuration."""
 
-from __future__ import annotations
-
 import os
 
 

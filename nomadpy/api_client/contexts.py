@@ -1,7 +1,5 @@
 """Named contexts: each cluster's address, CA, token and namespace, in a file that only the user can read."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -176,7 +174,7 @@ def _read() -> dict[str, Any]:
         raise CliError(f"Cannot read {path}: {error.strerror}.") from error
     except json.JSONDecodeError as error:
         document, location = None, f": syntax error on line {error.lineno}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if not isinstance(document, dict) or not isinstance(document.get("contexts"), dict):
         raise CliError(

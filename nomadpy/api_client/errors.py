@@ -1,7 +1,5 @@
 """Errors that stop a command with a message and an exit code."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ request is sent, and no write has to be repeated. The server that worked is trie
 waits for a host that has stopped responding.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -189,7 +187,7 @@ def is_about_agent(target: str, body: bytes | None) -> bool:
         return False
     try:
         return not json.loads(body or b"{}").get("NodeID")
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         return True
 
 

@@ -3,8 +3,6 @@
 Each context has a file of its own, so routine updates never rewrite the tokens in contexts.json.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -103,7 +101,7 @@ def _is_well_formed(host: str) -> bool:
         if host.startswith("["):
             socket.inet_pton(socket.AF_INET6, host[1:-1])
         host.encode("idna")
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     return True
 

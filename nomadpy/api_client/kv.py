@@ -1,7 +1,5 @@
 """Write to the KV store. Entries and operations are dictionaries in Consul's format."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

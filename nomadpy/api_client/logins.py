@@ -3,8 +3,6 @@
 Destinations are stored next to the user's contexts rather than in the cluster, where others could change them.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """What a namespace requires of its jobs, and what it cannot enforce."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """Read an OIDC provider's discovery document."""
 
-from __future__ import annotations
-
 import http.client
 import urllib.request
 

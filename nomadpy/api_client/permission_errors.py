@@ -4,8 +4,6 @@ All three have the same response body, so the reason is in a header. If an agent
 looked up instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Protocol

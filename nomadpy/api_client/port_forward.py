@@ -1,7 +1,5 @@
 """Relay a local TCP connection to an allocation's port. agent/port_forward.py describes the messages."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

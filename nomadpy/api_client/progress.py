@@ -1,7 +1,5 @@
 """The events with which libraries report progress. Each front end decides how to show them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, Self
 

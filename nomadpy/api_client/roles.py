@@ -1,7 +1,5 @@
 """The ready-made roles that `context share` and the web UI give to teammates."""
 
-from __future__ import annotations
-
 import json
 
 from nomadpy.api_client.client import Client, escaped

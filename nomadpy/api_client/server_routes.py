@@ -1,7 +1,5 @@
 """List the ways in which a context can reach a server that it has learned."""
 
-from __future__ import annotations
-
 from urllib.parse import quote, urlsplit
 
 from nomadpy.api_client.connection_settings import Settings

@@ -1,7 +1,5 @@
 """Choose a cluster from flags, the environment and contexts, and suggest commands that reach the same one."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterable, Mapping

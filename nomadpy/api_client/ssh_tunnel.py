@@ -4,8 +4,6 @@ Each connection is the standard input and output of `ssh -W`, so no local port i
 the connection closes. Its prompts and errors go to the terminal.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -4,8 +4,6 @@ A view is only for reading. It lacks the fields of newer servers and has default
 whatever is sent back or hashed must be the document itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """Read and change how host volumes are replicated. Requests raise CliError."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 import msgspec

@@ -1,7 +1,5 @@
 """Place a new host volume, and wait for it to become usable."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any
 

@@ -4,8 +4,6 @@ Its sans-I/O layer lets callers `select` on the socket next to a terminal, witho
 session starts, because the library is slow to load.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import socket

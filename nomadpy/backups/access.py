@@ -1,7 +1,5 @@
 """Use the storage from an agent without blocking it, and test that it allows what backups need."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import io

@@ -4,8 +4,6 @@ The leader rewrites it within seconds of a change, while snapshots are hourly an
 holds no secrets, so it is also written while the backups are paused for a rotation of all credentials.
 """
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Check that a test restore fits its budgets and the disk."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

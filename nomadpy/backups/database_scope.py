@@ -4,8 +4,6 @@ It writes only its own stanza, and also reads the one that it is being restored 
 parsed parts, so that the storage cannot interpret it differently.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -6,8 +6,6 @@ use does not depend on its size. The standard `age` program can decrypt a backup
 A key file is an age identity file. Its first key encrypts, and all of its keys decrypt, which allows rotation.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Create and validate generations of the backup policy's encryption keys."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -14,8 +14,6 @@ checks/                      Short-lived objects with which hosts test their acc
 Neither restic nor pgBackRest can replace a repository's master key, so rotated keys use volumes-ID/ and postgres-ID/.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

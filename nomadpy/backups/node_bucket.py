@@ -1,7 +1,5 @@
 """Send a server's own requests on behalf of a node, without a thread or a botocore client for each."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Notice that the storage does not respond. restic and botocore wait or retry for minutes without reporting that."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
@@ -37,9 +35,9 @@ async def probe(endpoint: str, proxies: ProxyRule | None = None) -> str:
             return problem if proxy and response.status in _PROXY_FAILURES else ""
     except aiohttp.ClientSSLError:
         pass  # The service may require a client certificate.
-    except (TimeoutError, aiohttp.ClientConnectorError, aiohttp.ClientHttpProxyError):
+    except TimeoutError, aiohttp.ClientConnectorError, aiohttp.ClientHttpProxyError:
         return problem
-    except (aiohttp.ClientError, ValueError):
+    except aiohttp.ClientError, ValueError:
         pass  # It rejected the anonymous request.
     return ""
 

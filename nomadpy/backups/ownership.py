@@ -4,8 +4,6 @@ Not every S3 service has conditional writes. A cluster therefore writes its clai
 concurrent ones, at least one sees the other and withdraws.
 """
 
-from __future__ import annotations
-
 import io
 
 from nomadpy.backups import layout

@@ -1,7 +1,5 @@
 """Read and write the recovery file, and fetch the state snapshots that it leads to. Every function blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Choose the hourly, daily and weekly backups to keep. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.cluster.backups import Retention

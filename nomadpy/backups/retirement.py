@@ -4,8 +4,6 @@ Servers that a quorum recovery or a restore left behind, and a cluster that was 
 their own state. The bucket is the only thing that they share with the cluster that replaced them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 from collections.abc import Iterable

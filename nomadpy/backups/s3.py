@@ -6,8 +6,6 @@ CLUSTER is the start of the cluster ID. Without it, the empty cluster that is cr
 backups that the recovery needs, and its own would pass for the newest.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools

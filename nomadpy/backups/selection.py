@@ -1,7 +1,5 @@
 """Choose the backups that volumes are restored from. Every list of backups is oldest first. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from nomadpy.models.gotime import from_ns

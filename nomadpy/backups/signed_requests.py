@@ -1,7 +1,5 @@
 """Sign single S3 requests, and send them. A host that gets one learns the key's ID, but not its secret."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

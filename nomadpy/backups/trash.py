@@ -5,8 +5,6 @@
 No node can read or change that directory. The functions that take a storage block, and raise StorageError.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Prove that a state snapshot is usable, by starting a scratch server from it in another process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

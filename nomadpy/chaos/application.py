@@ -1,7 +1,5 @@
 """The deployed application as a run sees it: its faults, its health and its logs."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Propose probes from the requests that the ingress has seen."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

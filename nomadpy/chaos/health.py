@@ -1,7 +1,5 @@
 """Watch the health and the task events of the services under test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.api_client.client import Client, escaped

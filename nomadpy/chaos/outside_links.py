@@ -3,8 +3,6 @@
 Only hosts and ports are returned, because the rest of a value may be a secret.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

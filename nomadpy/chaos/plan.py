@@ -1,7 +1,5 @@
 """Resolve the names of service faults, and choose the faults of a run that has no schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

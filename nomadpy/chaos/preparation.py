@@ -1,7 +1,5 @@
 """Turn the user's options into a run's settings, and check everything that can be checked before the first fault."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import functools

@@ -1,7 +1,5 @@
 """Turn an application's routes and ports, and the user's own requests, into probes."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

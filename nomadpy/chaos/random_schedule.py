@@ -1,7 +1,5 @@
 """Draw a schedule of overlapping faults from a seed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from nomadpy.api_client.errors import UsageError

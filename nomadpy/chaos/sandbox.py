@@ -1,7 +1,5 @@
 """Keep the test of a preview away from production: its connections, its probes and its commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

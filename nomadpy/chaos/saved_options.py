@@ -1,7 +1,5 @@
 """Read the options of `chaos` that a project keeps next to its Compose file."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

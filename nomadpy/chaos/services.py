@@ -1,7 +1,5 @@
 """Find the services of a stack or of plain jobs, by the names that users know them by."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 To keep startup fast, commands do not import aiohttp or any other part of the daemon.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

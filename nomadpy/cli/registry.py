@@ -1,7 +1,5 @@
 """The command registry: every command's name, location, and summary. It imports no command modules."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Choose the addresses that an agent listens on and advertises."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping, Sequence

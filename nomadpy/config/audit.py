@@ -1,7 +1,5 @@
 """Validate the audit log settings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from nomadpy.config.blocks import AuditFilter, AuditSink

@@ -3,8 +3,6 @@
 The `apm` blocks match the Nomad Autoscaler's. Jobs can query only the sources configured here.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from typing import Any

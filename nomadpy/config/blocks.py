@@ -4,8 +4,6 @@ Durations are nanoseconds here and Go duration strings ("30s") in files. An omit
 its defaults.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Parse byte sizes such as `100GB`, `1.5 GiB`, `512M` and `4096`."""
 
-from __future__ import annotations
-
 import re
 
 _SIZE = re.compile(r"(\d{1,19}(?:\.\d+)?)\s*([kmgtpe]?)(i?)(b?)", re.IGNORECASE)

@@ -1,7 +1,5 @@
 """The schema of `client { options }`, which drives the agent's parsing, `config validate` and the settings reference."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -4,8 +4,6 @@ An operator relaxes a safeguard by setting it, and `doctor` reports that. A serv
 joins, so a cluster stays uniform.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Callable, Mapping

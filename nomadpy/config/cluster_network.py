@@ -1,7 +1,5 @@
 """The agent's settings for the cluster network. Both blocks are nomadpy extensions."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

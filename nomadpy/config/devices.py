@@ -1,7 +1,5 @@
 """The client's device blocks, an extension of Nomad's configuration: declared devices, and external plugins."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

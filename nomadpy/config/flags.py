@@ -1,7 +1,5 @@
 """The flags of `nomadpy agent`, and the settings that each one changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The choice is made once and recorded in the data directory, because other server
 takes over the default route, or an upgrade, must not move it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import ipaddress

@@ -4,8 +4,6 @@ Later sources win: built-in defaults, -dev, files in the order given (sorted by 
 directory), then flags.
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """The complete agent configuration. See load.py for loading and validation.py for validation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

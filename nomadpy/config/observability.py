@@ -1,7 +1,5 @@
 """The `usage_history` and `tracing` blocks, which are extensions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

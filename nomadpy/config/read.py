@@ -5,8 +5,6 @@ Keys are case-insensitive. A JSON block can be an object or a list of objects. L
 become maps keyed by label.
 """
 
-from __future__ import annotations
-
 import types
 import typing
 from collections.abc import Callable

@@ -4,8 +4,6 @@ One field here is a complete setting. The block and `ServerSettings` both inheri
 and listed in the settings reference.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable, Iterator
 from typing import Annotated, Any, NamedTuple

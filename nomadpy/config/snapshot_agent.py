@@ -1,7 +1,5 @@
 """Validate the `snapshot_agent` block."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """`client { task_logs { ... } }`: how long a client keeps task logs, and where it ships them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit

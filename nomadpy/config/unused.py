@@ -1,7 +1,5 @@
 """Settings that are accepted for compatibility but have no effect, and the reason for each."""
 
-from __future__ import annotations
-
 from nomadpy.config import client_options
 from nomadpy.config.integrations.consul import consul_warnings
 from nomadpy.config.integrations.identities import identity_warnings

@@ -1,7 +1,5 @@
 """Check that settings are consistent, and that open ports are protected by TLS."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

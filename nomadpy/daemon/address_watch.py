@@ -5,8 +5,6 @@ them together, and tasks survive it. An address counts as changed only when it i
 one of the same family: a link that is down, a lapsed DHCP lease, or a new VPN interface is not a change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 from collections.abc import Mapping

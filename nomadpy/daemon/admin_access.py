@@ -1,7 +1,5 @@
 """Check and record a request for a management token by root on this server."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

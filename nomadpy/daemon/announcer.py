@@ -4,8 +4,6 @@ Clients learn of a moved server from the other servers. A client may know none o
 another host or after every server has moved, so the leader contacts its HTTP API. It then connects with mutual TLS as usual.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from pathlib import Path

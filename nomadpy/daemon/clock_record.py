@@ -1,7 +1,5 @@
 """Save the time regularly, so that an agent notices a clock that jumped while it was not running."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Stop a service whose data disk is not mounted, because the mount point may hold an outdated copy or nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import psutil

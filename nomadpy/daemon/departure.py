@@ -4,8 +4,6 @@ The agent stays up until its tasks have exited, because they may need its APIs t
 the unit in systemd.py stops the tasks instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor

@@ -8,8 +8,6 @@ C allocator keeps that memory after it is freed, which is a third of the process
 cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Remove what a stopped client left on its host. Every step is idempotent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

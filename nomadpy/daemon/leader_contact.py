@@ -1,7 +1,5 @@
 """Keep on disk when this server last had a leader, so that the length of a power cut is known afterward."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -3,8 +3,6 @@
 The server's code is imported where it is used, because a client does not load it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import os

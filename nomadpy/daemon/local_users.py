@@ -1,7 +1,5 @@
 """Decide which of the host's users may connect to a dev agent."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """`nomadpy agent`: parse the flags and run the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Client.ListPorts and Server.ListPorts: report this host's listening sockets and closed ports."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Start and stop an agent's enabled components in order."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

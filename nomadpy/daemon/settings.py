@@ -1,7 +1,5 @@
 """Convert the configuration to the server's settings. Pure. The client's are in setup/client_settings.py."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy import NOMAD_COMPATIBLE

@@ -3,8 +3,6 @@
 Source: sd_notify(3) and systemd-run(1). Outside systemd, nothing here has an effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Find the configuration errors that would stop an agent, by building its parts without starting them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.agent.fingerprint.cpu import missing_cores

@@ -3,8 +3,6 @@
 With --once, it then cleans up and exits. Otherwise, the cluster runs until Ctrl-C.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Submit the jobs of the demo's shop (shop/jobs/), and wait for them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

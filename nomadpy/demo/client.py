@@ -1,7 +1,5 @@
 """A small HTTP client for the cluster's API over mutual TLS; standard library only."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

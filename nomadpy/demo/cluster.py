@@ -3,8 +3,6 @@
 Nothing is simulated. Each node is a separate process with its own data directory, and all of them use mutual TLS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -102,7 +100,7 @@ class Daemon:
             self.process.terminate()
             try:
                 self.process.wait(STOP_TIMEOUT_S)
-            except (subprocess.TimeoutExpired, TimeoutError):
+            except subprocess.TimeoutExpired, TimeoutError:
                 self.kill()
         return self.process.returncode
 

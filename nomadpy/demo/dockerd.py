@@ -1,7 +1,5 @@
 """Find a running Docker daemon or start a private one, and build a test image without a registry."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil
@@ -158,7 +156,7 @@ def _responds(endpoint: str) -> bool:
     try:
         client = docker.DockerClient(base_url=endpoint, timeout=5)
         return bool(client.ping())
-    except (docker.errors.DockerException, requests.RequestException, OSError):
+    except docker.errors.DockerException, requests.RequestException, OSError:
         return False
     finally:
         if client is not None:

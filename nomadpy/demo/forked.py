@@ -1,7 +1,5 @@
 """Runs nodes as forks of this process, so that the daemon is imported once instead of once per node."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

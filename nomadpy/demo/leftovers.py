@@ -1,7 +1,5 @@
 """Cleans up after a local cluster: its processes, its directory, and the host resources of its allocations."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -29,7 +27,7 @@ def is_alive(pid: int) -> bool:
     """Return whether a process is running. Zombies do not count."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return stat.rpartition(")")[2].split()[0] != "Z"
 

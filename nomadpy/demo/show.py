@@ -1,7 +1,5 @@
 """`nomadpy demo`: runs three servers, three clients, a small shop, and the web UI on this machine until Ctrl-C."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

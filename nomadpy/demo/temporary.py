@@ -1,7 +1,5 @@
 """A temporary demo cluster. It is stopped and removed on Ctrl-C, but its logs are kept after a failure."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

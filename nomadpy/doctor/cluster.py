@@ -1,7 +1,5 @@
 """Check a running cluster through its HTTP API."""
 
-from __future__ import annotations
-
 import email.utils
 import json
 import shlex

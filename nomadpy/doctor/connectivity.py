@@ -3,8 +3,6 @@
 Probes use the network namespaces of existing tasks, so they meet the same rules as the tasks and change nothing on the host.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import itertools

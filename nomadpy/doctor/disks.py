@@ -1,7 +1,5 @@
 """Check free disk space and inodes. Running agents repeat this for alerts, so it avoids the other checks' imports."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterable

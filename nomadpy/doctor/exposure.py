@@ -1,7 +1,5 @@
 """Summarize what machines outside the cluster can reach."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

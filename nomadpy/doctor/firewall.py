@@ -5,8 +5,6 @@ port, a whole source network or an external interface. One of the cluster's port
 to everyone before any accepts it. connectivity.py sends real packets.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -1,7 +1,5 @@
 """Build the commands that open ports in ufw, firewalld, nftables and iptables."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

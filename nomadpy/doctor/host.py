@@ -1,7 +1,5 @@
 """Check that a host can run an agent. These checks need no running agent, so `cluster init` and `join` use them too."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

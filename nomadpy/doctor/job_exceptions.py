@@ -1,7 +1,5 @@
 """Find the built-in safeguards that stop a job, and the line that grants each exception. Pure."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """List this host's sockets that other hosts can connect to. It runs in the agent, and all functions block."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os
@@ -115,6 +113,6 @@ def _owner(pid: int, state_dir: str) -> _Owner:
         alloc_id = process.environ().get("NOMAD_ALLOC_ID", in_cgroup[0] if in_cgroup else "")
         directories = tuple(os.path.join(state_dir, part) for part in ("proxy", "ingress"))
         is_proxy = any(word.startswith(directories) for word in (*process.cmdline(), process.cwd()))
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return _Owner(name)
     return _Owner(name, "" if is_proxy else alloc_id[:36], is_proxy)

@@ -1,7 +1,5 @@
 """Check that other hosts can reach this one, and that it can reach the servers."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -105,7 +103,7 @@ def server_addresses(config: Config) -> list[tuple[str, int]]:
 def _peer_hosts(config: Config) -> set[str]:
     try:
         record = IdentityFiles(config).record()
-    except (OSError, ConfigError):
+    except OSError, ConfigError:
         return set()
     return {split_host_port(peer)[0] for peer in record.peers} if record else set()
 

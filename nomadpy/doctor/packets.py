@@ -1,7 +1,5 @@
 """Send single probes from the host's or a task's network namespace. Each blocks, and returns an error message or ""."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

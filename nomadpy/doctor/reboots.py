@@ -1,7 +1,5 @@
 """Find out whether this host has installed updates that need a reboot."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

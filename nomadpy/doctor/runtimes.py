@@ -1,7 +1,5 @@
 """Check what a client needs to run tasks: cgroups, an OCI runtime, Docker and CNI plugins."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

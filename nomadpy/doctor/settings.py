@@ -1,7 +1,5 @@
 """Check an installed agent's certificates and security settings."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -139,7 +137,7 @@ def _open_resolvers(config: Config) -> str:
 
     try:
         dns = dns_settings(config.client.options, ())
-    except (ValueError, ConfigError):  # The configuration check reports this.
+    except ValueError, ConfigError:  # The configuration check reports this.
         return ""
     if dns is None or dns.forward is None:
         return ""
@@ -155,7 +153,7 @@ def _check_key(config: Config) -> list[Finding]:
         return []
     try:
         certificate = x509.load_pem_x509_certificate(plain_pem(Path(tls.cert_file).read_bytes()))
-    except (OSError, ValueError, x509.InvalidVersion):
+    except OSError, ValueError, x509.InvalidVersion:
         return []  # The expiry check reports this.
     try:
         key = load_pem_private_key(plain_pem(Path(tls.key_file).read_bytes()), password=None)

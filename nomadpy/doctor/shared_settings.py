@@ -1,7 +1,5 @@
 """List the settings on which hosts should agree, as digests that the leader compares. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 v1 has a hierarchy per controller, and v2 has a single one.
 """
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping

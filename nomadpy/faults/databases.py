@@ -1,7 +1,5 @@
 """Run the register, counter and append workloads against the user's own database. See docs/reference/faults.md."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each operation has an invocation and a completion. The completion's type is `ok`
 never will, and `info` if it may have or may still.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path

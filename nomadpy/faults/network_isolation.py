@@ -1,7 +1,5 @@
 """Keep a test's interfaces, firewall rules and traffic away from the machine's own network."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Parse a fault schedule, or generate one from a seed. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from typing import Literal

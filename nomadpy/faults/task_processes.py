@@ -1,7 +1,5 @@
 """Find running tasks by their environment variables in /proc, without relying on the nodes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -68,7 +66,7 @@ def _process(entry: Path, job_prefix: bytes) -> _Process | None:
         if job_prefix not in environment:
             return None
         stat = (entry / "stat").read_text(encoding="ascii", errors="replace")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # The process exited during the scan.
         return None
     variables = dict(pair.partition(b"=")[::2] for pair in environment.split(b"\0"))

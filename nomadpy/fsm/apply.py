@@ -5,8 +5,6 @@ has the same effect on every server, and is logged. A local failure, such as run
 the server must stop before its state diverges.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Encode and decode log entries: msgpack, compressed with zlib when it is long."""
 
-from __future__ import annotations
-
 import zlib
 from typing import get_args
 
@@ -80,7 +78,7 @@ def unknown_tag(data: bytes) -> int | None:
     """Return the unknown command tag that made `decode_entry` fail, or None if it failed for another reason."""
     try:
         tag = msgspec.msgpack.decode(_decompress(data), type=_Unknown).command.type
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return tag if tag > _LAST_TAG else None
 

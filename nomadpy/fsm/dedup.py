@@ -5,8 +5,6 @@ takes about 500 bytes, and MAX_REQUESTS caps the table at 64 MB. Above a sustain
 are dropped early. Writes that servers start themselves have no ID and are not recorded.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -15,8 +15,6 @@ delete the format's checks, except in the state machine, which still replays old
 Restoring a snapshot never lowers the format, since the log still holds newer entries.
 """
 
-from __future__ import annotations
-
 import functools
 
 from nomadpy.fsm.commands import Command

@@ -4,8 +4,6 @@ A large plan repeats one allocation with different IDs, names, nodes and scores.
 quarter of the space. It round-trips exactly, and objects that were shared before encoding are shared after decoding.
 """
 
-from __future__ import annotations
-
 import array
 from collections.abc import Iterable, Iterator
 

@@ -4,8 +4,6 @@ Each chunk is decoded on arrival, so that the final entry has little work to do.
 Raft snapshot taken during the restore must include them.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

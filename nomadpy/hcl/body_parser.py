@@ -1,7 +1,5 @@
 """Parse strict HCL2, or its JSON syntax, into a body of attributes and blocks."""
 
-from __future__ import annotations
-
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.diagnostics import Diagnostic, DiagnosticError
 from nomadpy.hcl.expression_parser import ExpressionParser

@@ -1,7 +1,5 @@
 """Limit the work that evaluating one file can cause, so that no input can stall a server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.hcl import expressions as ast

@@ -5,8 +5,6 @@ quoted, a block can be assigned (`server = { ... }`), and lists and blocks can h
 the same way.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Diagnostics for strict HCL: errors, their source positions, and their formatting."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from functools import cached_property

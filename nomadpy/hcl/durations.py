@@ -1,7 +1,5 @@
 """Convert between Go duration strings, such as `1h30m`, and nanoseconds."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.runtime.units import SECOND

@@ -1,7 +1,5 @@
 """Index into collections and iterate over them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """Evaluate expressions, with a per-file limit on work. Pure."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable, Iterator, Mapping
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Parse strict HCL2 tokens into expressions."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 from nomadpy.hcl import expressions as ast

@@ -1,7 +1,5 @@
 """Format HCL: normalize indentation and spacing, and align `=` signs and comments on adjacent lines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Arithmetic, comparison, and logical operators for operands that have already been type-checked."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable
 from decimal import Decimal

@@ -5,8 +5,6 @@ expressions; then `unquote`. In `verbatim` mode, which config_parser.py uses, th
 allows dots in names, and keeps interpolations as text.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

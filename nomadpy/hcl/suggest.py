@@ -1,7 +1,5 @@
 """Suggest the closest known word for a likely typo."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Parse quoted strings and heredocs into templates: escapes, `${...}`, `%{ if }`, `%{ for }`, `~`, and indentation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol

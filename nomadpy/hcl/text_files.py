@@ -3,8 +3,6 @@
 Job files, configuration files, and specifications are all read through this module.
 """
 
-from __future__ import annotations
-
 import json
 
 

@@ -1,7 +1,5 @@
 """Parse type constraints such as `string`, `list(number)`, and `object({ name = string })`."""
 
-from __future__ import annotations
-
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.diagnostics import DiagnosticError
 from nomadpy.hcl.values import ANY, BOOL, NUMBER, STRING, Type

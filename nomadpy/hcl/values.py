@@ -5,8 +5,6 @@ A tuple ([1, "a"]) is a `tuple` and an object ({a = 1}) is a `dict`. Functions a
 and maps.
 """
 
-from __future__ import annotations
-
 import decimal
 from decimal import Decimal
 from typing import Any, NamedTuple

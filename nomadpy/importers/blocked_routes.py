@@ -1,7 +1,5 @@
 """Keep the requests of a route that cannot be imported away from the routes that can."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Fit an imported health check's start period or initial delay into the range that a job allows."""
 
-from __future__ import annotations
-
 from nomadpy.importers.source import Field
 from nomadpy.jobspec.validation.service import MAX_CHECK_DELAY_S
 

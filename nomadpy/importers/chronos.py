@@ -3,8 +3,6 @@
 Each launch therefore runs the whole graph in order, just as each parent run triggers its children in Chronos.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Reject distinct objects whose names collide after normalization."""
 
-from __future__ import annotations
-
 from nomadpy.importers.model import Container, Secret, Workload
 from nomadpy.importers.source import Field
 

@@ -1,7 +1,5 @@
 """A cluster host on which a project has run under Docker Compose, and which of its data belongs to which mount. Pure."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Docker settings that several formats express the same way."""
 
-from __future__ import annotations
-
 import shlex
 
 from nomadpy.importers.source import Field

@@ -1,7 +1,5 @@
 """The inputs available to an import: the user's files, the files they reference, the environment, and the current time."""
 
-from __future__ import annotations
-
 import json
 import os.path
 from collections.abc import Callable, Mapping, Sequence
@@ -125,7 +123,7 @@ class Inputs:
         """Return a file's size, or None for a directory or a missing file."""
         try:
             return len(self.load(path))
-        except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+        except FileNotFoundError, IsADirectoryError, NotADirectoryError:
             return None
         except OSError as cause:
             raise InvalidRequestError(f"{path} cannot be read: {cause.strerror}") from cause
@@ -178,6 +176,6 @@ class Inputs:
 def _is_json(text: str) -> bool:
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True

@@ -1,7 +1,5 @@
 """Import Marathon apps and groups. The app /shop/web becomes the job shop-web."""
 
-from __future__ import annotations
-
 import math
 import posixpath
 import re

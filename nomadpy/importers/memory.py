@@ -1,7 +1,5 @@
 """Give containers without a memory limit the most that is safe for the node and the namespace's quota."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.importers.model import Container

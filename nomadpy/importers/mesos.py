@@ -1,7 +1,5 @@
 """Features shared by Mesos frameworks: the sandbox, the fetcher, constraints, and Docker parameters."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 

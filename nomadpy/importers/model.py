@@ -4,8 +4,6 @@ All strings are literal. Runtime references are marked with `reference`, so a `$
 its original meaning.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """The registry of import formats. To add one, write a module with `read`, `REASONS` and `HARMLESS`, and add a row here."""
 
-from __future__ import annotations
-
 import importlib
 from collections import UserDict
 from collections.abc import Callable, Mapping

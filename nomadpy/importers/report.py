@@ -3,8 +3,6 @@
 The report names fields but never shows their values.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -3,8 +3,6 @@
 Env files are left out. The running release has the values that its services use, and the others must stay on the user's machine.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import os

@@ -1,7 +1,5 @@
 """What a Compose service took from the checkout that it was converted in, so that the next one can be compared."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

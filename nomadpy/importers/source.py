@@ -3,8 +3,6 @@
 Each field tracks whether it was read, so that the report can list the unread ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple, TypeVar

@@ -5,8 +5,6 @@ previous one detached. `slug` produces two hyphens in a row only before a digest
 collide with others.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

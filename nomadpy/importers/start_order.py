@@ -1,7 +1,5 @@
 """Find tasks that a group's lifecycle stages delay longer than the source file requires."""
 
-from __future__ import annotations
-
 from graphlib import TopologicalSorter
 
 from nomadpy.importers.model import Container

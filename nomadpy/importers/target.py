@@ -1,7 +1,5 @@
 """What an import knows about where its jobs will run, and where their images come from."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Annotate a job diff with a plan's effects: allocation counts per group, and how each task is updated."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 import msgspec

@@ -3,8 +3,6 @@
 scheduler/availability.py decides which allocations can move.
 """
 
-from __future__ import annotations
-
 from nomadpy.hcl.durations import go_quote
 from nomadpy.models.jobs.job import Availability, TaskGroup
 

@@ -1,7 +1,5 @@
 """Decide which host volumes a group stays with once it has written to them, although they are not `sticky`. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.jobspec.children import PERIODIC
 from nomadpy.jobspec.host_paths import why_not_data
 from nomadpy.models.allocations.allocation import Allocation

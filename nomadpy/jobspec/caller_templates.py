@@ -1,7 +1,5 @@
 """Recognize a template whose text comes from whoever dispatches the job, and so can read the job's secrets."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Create child jobs: one for each launch of a periodic job and each dispatch of a parameterized job."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

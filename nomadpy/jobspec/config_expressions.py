@@ -4,8 +4,6 @@ These expressions depend on the task's variables, so the client evaluates them e
 that cannot be evaluated is left unchanged, because it may be intended for a shell.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from decimal import Decimal

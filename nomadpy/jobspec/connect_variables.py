@@ -3,8 +3,6 @@
 Servers and clients must agree on a service's name, and servers know only the variables that the job itself defines.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Find the stored data that a job mounts, and what another version of the job would leave behind."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple

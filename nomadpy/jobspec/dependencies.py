@@ -3,8 +3,6 @@
 scheduler/dependencies.py determines whether a dependency is satisfied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from nomadpy.hcl.durations import go_quote

@@ -5,8 +5,6 @@ diff, a changed object also includes its unchanged fields (type None). `annotate
 effects.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Format a job diff for `job plan` and `job history`."""
 
-from __future__ import annotations
-
 import difflib
 from typing import Any
 

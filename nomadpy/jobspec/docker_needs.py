@@ -1,7 +1,5 @@
 """Find the settings of a node's `docker` plugin, or the grants, that a task depends on."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

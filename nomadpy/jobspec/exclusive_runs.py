@@ -1,7 +1,5 @@
 """Decide whether a job's parent limits how many of its runs execute concurrently. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import OTHER_COMMAND_KEY, is_converted
 

@@ -1,7 +1,5 @@
 """Tell data directories from the host paths that a volume cannot replace."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -6,8 +6,6 @@ The lookup key is the text between the braces: `node.unique.id`, `attr.kernel.na
 underscores: `NOMAD_PORT_http-api`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

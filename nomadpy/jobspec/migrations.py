@@ -1,7 +1,5 @@
 """Recognize a stack's migrations, which are the jobs that its other jobs need to complete, and skip them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The multiregion block: validation, each region's copy of a job, and failover counts. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

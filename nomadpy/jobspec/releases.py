@@ -4,8 +4,6 @@ A release is a run of consecutive versions with one specification. Scaling, stop
 redeploying it for a changed variable create versions but not releases. All lists are newest first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """Validate a job's `runs` block, and apply a caller's overrides within its bounds. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 Every server computes the result while it applies the log, so changing a rule or a message needs a new log format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

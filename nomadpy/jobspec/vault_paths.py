@@ -1,7 +1,5 @@
 """Vault paths: consul-template's rules for KV version 2, and the variables that hold built-in secrets. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping
@@ -100,7 +98,7 @@ def from_items(items: Mapping[str, str]) -> dict[str, Any]:
 def _json_or_text(text: str) -> Any:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

@@ -1,7 +1,5 @@
 """Validate a `workers` block, and derive from it the job that runs the workers and each run's limits. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Find the files of the application in the current directory."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

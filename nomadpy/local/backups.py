@@ -1,7 +1,5 @@
 """Enable and follow the cluster's backup policy, and save its recovery file on this machine. Everything raises CliError."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os
@@ -85,7 +83,7 @@ def versioning_warning(storage: Storage, *, may_write: bool = True) -> str:
     def query(check: Callable[[], bool]) -> bool | None:
         try:
             return asyncio.run(in_thread(check, storage.url, REQUEST_TIMEOUT_S))
-        except (StorageError, OSError):
+        except StorageError, OSError:
             return None
 
     risk = "Root on any server can get the access key and delete every backup"

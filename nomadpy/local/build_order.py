@@ -3,8 +3,6 @@
 A Dockerfile can start from another service's image without the Compose file declaring that. Such builds keep their order.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

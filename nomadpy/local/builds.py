@@ -1,7 +1,5 @@
 """Build images for the cluster's nodes, and upload those that the nodes cannot pull."""
 
-from __future__ import annotations
-
 import copy
 import os
 import re

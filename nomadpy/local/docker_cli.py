@@ -1,7 +1,5 @@
 """Run the user's `docker` command, against their own daemon or another machine's."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Read the logins that the user has stored with `docker login`."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """The task Config fields that each driver accepts, used to validate job files."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.agent.task_checks import config_problems

@@ -1,7 +1,5 @@
 """HCL functions that access the file system, such as `file`, `fileset`, and `pathexpand`. Available only in the CLI."""
 
-from __future__ import annotations
-
 import base64
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parsing of HCL job files, with variables from flags, files, and the environment."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -43,7 +41,7 @@ def _is_json_form(text: str) -> bool:
         return False
     try:
         job = json.loads(text).get("job")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     while isinstance(job, list) and job:
         job = job[0]

@@ -1,7 +1,5 @@
 """Open a file that `docker save` wrote on the user's machine."""
 
-from __future__ import annotations
-
 import contextlib
 import tarfile
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Read an image from Docker, exporting as little as the cluster's stored blobs allow."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """Decide whether nodes can pull an image that a service names, or whether it has to be uploaded."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 

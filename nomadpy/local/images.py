@@ -1,7 +1,5 @@
 """Push a local Docker image to the cluster, sending only the blobs that its namespace lacks."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Offline job validation, covering everything that does not depend on the cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.agent.task_checks import check_block

@@ -1,7 +1,5 @@
 """Read an HCL, JSON or YAML job from a file or stdin, and convert it to the API format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

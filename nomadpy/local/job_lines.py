@@ -1,7 +1,5 @@
 """Adds file names and line numbers to job warnings and errors, based on the location each message starts with."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -59,7 +57,7 @@ class JobLines:
             else:
                 read = document.read_json if source_format == "json" else document.read_yaml
                 self._add_entries(self._root, "job", read(text, name))
-        except (DiagnosticError, NomadError):
+        except DiagnosticError, NomadError:
             # HCL's JSON syntax is more permissive than JSON, so locate its messages by their quoted text only.
             self._root.children = []
 

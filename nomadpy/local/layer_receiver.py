@@ -10,8 +10,6 @@
 Other users of the machine can connect too, so only what the image's ID vouches for is used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Run the steps of a command on threads, and stop them all after a failure or Ctrl-C."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import subprocess

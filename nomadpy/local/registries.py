@@ -1,7 +1,5 @@
 """Check what a registry allows, with or without a login."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import urllib.error
@@ -108,7 +106,7 @@ def _query(
             granted = json.loads(response.body)
             authorization = f"Bearer {granted.get('token') or granted['access_token']}"
         return _request(method, url, authorization) if authorization else response
-    except (OSError, ValueError, KeyError, AttributeError, http.client.HTTPException):
+    except OSError, ValueError, KeyError, AttributeError, http.client.HTTPException:
         return _Response(UNREACHABLE)
 
 

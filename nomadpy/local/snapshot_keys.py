@@ -3,8 +3,6 @@
 A key is always saved here first. The cluster gets it only if it would then survive the loss of the hosts.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Save a snapshot on the user's machine, or open one from a file or an s3:// URL and decrypt it if necessary."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

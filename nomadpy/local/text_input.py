@@ -1,7 +1,5 @@
 """Reads and writes text files specified on the command line. `-` means stdin."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

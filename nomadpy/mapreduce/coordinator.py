@@ -5,8 +5,6 @@ runs in its own thread and passes its outcome to the main thread as a callback. 
 schedule.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

@@ -1,7 +1,5 @@
 """The batch job for a run: one group of workers, with their program embedded as templates."""
 
-from __future__ import annotations
-
 from importlib import resources
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ The coordinator reports what happened and starts what `assign` returns. A worker
 once all maps have output.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A session with one worker process over `alloc exec`. See nomadpy/mapreduce/worker/protocol.py for the protocol."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json
@@ -69,7 +67,7 @@ class Session:
             for line in lines:
                 try:
                     report.update(json.loads(line))
-                except (ValueError, TypeError):
+                except ValueError, TypeError:
                     last_line = line
             if message.get("exited"):
                 reason = (

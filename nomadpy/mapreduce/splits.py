@@ -1,7 +1,5 @@
 """Split input files at line boundaries, and read them as Hadoop's text input format does."""
 
-from __future__ import annotations
-
 import bz2
 import codecs
 import glob

@@ -1,7 +1,5 @@
 """Copies tokens, auth methods and binding rules, unless they would grant something else here than in the source."""
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterable

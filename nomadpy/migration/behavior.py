@@ -1,7 +1,5 @@
 """Predict how a job will behave differently here. docs/reference/differences.md has the complete list."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Copy a Consul cluster's KV store into one namespace. Rerunning completes an interrupted copy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -43,7 +41,7 @@ def read_source(consul: Client, token: str) -> Source:
         )
     try:
         entries = json.loads(response.body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         entries = None
     if not isinstance(entries, list) or not all(map(_is_entry, entries)):
         raise CliError(f"{address} did not return a Consul API response. Check the address.")

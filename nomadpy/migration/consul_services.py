@@ -1,7 +1,5 @@
 """Report the services in a Consul catalog that no job registers, because they disappear with Consul."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, TypeVar
 from urllib.parse import quote

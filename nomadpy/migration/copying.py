@@ -3,8 +3,6 @@
 No state is kept between runs. Each run compares both clusters, so rerunning completes an interrupted copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 

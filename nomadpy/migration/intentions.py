@@ -1,7 +1,5 @@
 """Keep Connect services closed, because Consul's intentions are not copied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """One job in one of the two clusters, as a move starts, watches and stops it."""
 
-from __future__ import annotations
-
 from email.utils import parsedate_to_datetime
 
 from nomadpy.api_client.client import Client, escaped

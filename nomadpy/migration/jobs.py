@@ -1,7 +1,5 @@
 """Copies jobs, removing what Nomad added to them and deciding which ones to start."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property

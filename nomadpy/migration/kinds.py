@@ -1,7 +1,5 @@
 """How a kind of object is read, compared, and written, and the kinds that need no module of their own."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from dataclasses import dataclass, field

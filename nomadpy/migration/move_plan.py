@@ -1,7 +1,5 @@
 """Prepare the move of one job: copy what it needs, check that it can run here, and choose the order."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A variable in the destination records the order and the direction. Every step fi
 already done, so repeating the command resumes the move.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from collections.abc import Callable

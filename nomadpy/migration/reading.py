@@ -1,7 +1,5 @@
 """Reads paginated lists and single objects from either cluster."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -64,7 +62,7 @@ def _decoded(body: bytes, where: str) -> list[Json]:
     try:
         # Nomad versions without dynamic host volumes return an empty body for that list.
         rows = json.loads(body or b"[]") or []
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         rows = None
     if not (isinstance(rows, list) and all(isinstance(row, dict) for row in rows)):
         raise CliError(f"{where} did not return a Nomad API response. Check the address.")

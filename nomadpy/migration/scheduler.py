@@ -1,7 +1,5 @@
 """Copies the scheduler configuration, and finds the jobs whose memory limits depend on it."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ignoring_status
 from nomadpy.migration.kinds import Item, Kind, Setting, SkippedError

@@ -1,7 +1,5 @@
 """Copy Vault's KV secrets to the variables of the built-in mode, and propose an ACL policy for each job that uses them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Translate Vault policies into an ACL policy for the variables that hold built-in secrets. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Read mounts, secrets and policies from the Vault that `migrate-from` copies."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ struct sets `omit_defaults=True`, and marks its other fields with `always(...)`,
 therefore keeps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any
 

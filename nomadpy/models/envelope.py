@@ -1,7 +1,5 @@
 """Options that every RPC request carries, and the common reply of reads and writes."""
 
-from __future__ import annotations
-
 import msgspec
 
 DEFAULT_NAMESPACE = "default"

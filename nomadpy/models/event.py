@@ -1,7 +1,5 @@
 """Event topics, and the event format of /v1/event/stream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.base import Wire

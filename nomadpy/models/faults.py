@@ -1,7 +1,5 @@
 """The faults that can be injected into nodes and services, and their status."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

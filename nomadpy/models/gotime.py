@@ -1,7 +1,5 @@
 """Times as Go writes them in JSON: RFC 3339, UTC, up to nine decimals without trailing zeros."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from nomadpy.models.base import ZERO_TIME

@@ -4,8 +4,6 @@ A pin is JSON in the task's metadata. The `image` setting keeps the user's tag, 
 Nomad's tools preserve the pin. If the nodes cannot pull the image, `image` is the user's upload of it instead.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json
@@ -190,7 +188,7 @@ def changes_image(old: ImagePin | None, new: ImagePin | None) -> bool:
 def _decode(text: str) -> ImagePin | None:
     try:
         pin = msgspec.json.decode(text, type=ImagePin)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if pin.upload and not pin.upload.startswith(PREFIX):
         return None

@@ -4,8 +4,6 @@ An image is a list of blobs: its configuration, followed by its uncompressed lay
 the image, and the configuration lists the digests of the layers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Image registries: how an image names one, and where a namespace's logins are stored."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Response bodies for writes and compound reads."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import AllocationMetric

@@ -1,7 +1,5 @@
 """Sets of statuses, such as the terminal ones. Each set is defined only here."""
 
-from __future__ import annotations
-
 CLIENT_TERMINAL = frozenset({"complete", "failed", "lost"})
 """Allocations that their client reports as finished, or that are lost."""
 CLIENT_ENDED = frozenset({"complete", "failed"})

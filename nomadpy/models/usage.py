@@ -1,7 +1,5 @@
 """Usage history and the waste report: their metrics, RPC messages and API responses."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@
 cluster. Both find a job wherever it is nested, as in an allocation, a release or an event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, TypeVar
 

@@ -3,8 +3,6 @@
 A client that cannot reach a server cannot check a token. Only that client and the servers know its node secret.
 """
 
-from __future__ import annotations
-
 import hmac
 
 

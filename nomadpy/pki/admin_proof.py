@@ -4,8 +4,6 @@ Whoever can write there can already replace the Raft log. The file's name is the
 reveals nothing.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

@@ -4,8 +4,6 @@ All keys generated here are EC P-256. See ca.py for agent certificates and workl
 certificates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The identifiers that revocation and rotation use: key digests, serial numbers and CA fingerprints."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import re

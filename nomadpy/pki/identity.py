@@ -4,8 +4,6 @@ The claims and key set match Nomad's: `sub` is REGION:NAMESPACE:JOB:GROUP:TASK:I
 algorithm is RS256, and keys are published at `/.well-known/jwks.json`.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ This is the package's entry point for issuing certificates, including task (work
 certificates. Private keys are returned as PEM bytes or written to files with mode 0600.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A token is `nomadpy1_` followed by a base64url-encoded msgpack array with a chec
 truncated token is detected before anything is sent.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

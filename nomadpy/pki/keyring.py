@@ -11,8 +11,6 @@ A variable's nonce comes from the proposer's entropy and is part of the command.
 path and root key ID are authenticated, so ciphertext moved to another path fails to decrypt.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

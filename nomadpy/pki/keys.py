@@ -1,7 +1,5 @@
 """Generate a root key: an identity signing key and a CA for task certificates, under one ID."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey

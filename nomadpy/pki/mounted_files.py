@@ -4,8 +4,6 @@ The image has one file: an initialization vector, then a compressed tar archive 
 authentication, because the job pins the image's digest. The key is in the job, which only its own nodes can read.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import IO

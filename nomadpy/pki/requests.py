@@ -4,8 +4,6 @@ A request provides the public key and the sender's hostnames and addresses. It i
 for the sender's identity.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from collections.abc import Iterable

@@ -4,8 +4,6 @@
 TLS.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

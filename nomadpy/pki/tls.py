@@ -4,8 +4,6 @@ RPC always uses mutual TLS, with certificates from the cluster's CA. The dialer 
 the peer's role and region by using `check_hostname` with the name `<role>.<region>.nomad`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 from collections.abc import Mapping

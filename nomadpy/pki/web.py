@@ -1,7 +1,5 @@
 """Create, sign and inspect the certificates that ingress presents to browsers and other TLS clients."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ Only the public key is taken from a signing request, so a task cannot request an
 name.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Give jobs access to a database, and rotate their passwords. All functions raise CliError."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """List a database's backups, and the periods that they can restore."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

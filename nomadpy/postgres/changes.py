@@ -1,7 +1,5 @@
 """Validate and apply changes to a database's size, image and backups."""
 
-from __future__ import annotations
-
 import os
 import re
 from datetime import UTC, datetime
@@ -132,7 +130,7 @@ def restore_time(value: str) -> str:
     try:
         timestamp = datetime.fromisoformat(value)
         in_utc = timestamp.astimezone(UTC) if timestamp.tzinfo else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         in_utc = None
     if in_utc is None:
         raise UsageError(f"-to needs a time with a zone, like 2026-03-01T14:05:00Z, not {value!r}")

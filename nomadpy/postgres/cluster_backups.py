@@ -1,7 +1,5 @@
 """Point databases at the cluster's backup storage. To a member, the agent's relay is an ordinary S3 endpoint."""
 
-from __future__ import annotations
-
 import contextlib
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Find a database, deploy its settings, wait for its members, and run commands in them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Keep the databases of every namespace available while a host is rebooted or replaced."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Import a dump, or the database of a job that runs PostgreSQL. All functions raise CliError."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import gzip

@@ -3,8 +3,6 @@
 It gets a new ID, and so new volumes, KV keys and backups. The former ones are never written to again.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Render a database's job, and change the deployed one without undoing the user's edits."""
 
-from __future__ import annotations
-
 import string
 from pathlib import Path
 

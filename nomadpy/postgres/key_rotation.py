@@ -5,8 +5,6 @@ takes no backups, so that nothing new is encrypted with replaced keys. This work
 Functions raise CliError.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Create, restore and delete databases. Each operation records its intent first, so that running it again finishes it."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from typing import NamedTuple

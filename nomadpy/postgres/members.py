@@ -1,7 +1,5 @@
 """Read the status that each member keeps in its task directory."""
 
-from __future__ import annotations
-
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

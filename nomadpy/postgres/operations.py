@@ -1,7 +1,5 @@
 """Change a running database: switch over, scale, update, back up and add extensions. All raise CliError."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client

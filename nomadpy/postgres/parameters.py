@@ -1,7 +1,5 @@
 """Change PostgreSQL's parameters, and restart the members that need it, replicas first. All functions raise CliError."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Sequence

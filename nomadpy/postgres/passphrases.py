@@ -3,8 +3,6 @@
 The database's variable has the passphrase too, but that is lost with the cluster unless `backup enable` is on.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

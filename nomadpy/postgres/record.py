@@ -1,7 +1,5 @@
 """A database's settings and passwords, stored in a variable that its members read. It outlives the job."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run commands in a database's members, and call their functions."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Callable, Iterable

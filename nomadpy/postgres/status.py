@@ -1,7 +1,5 @@
 """Read the status of databases and their members."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Give a database its own CA and server certificate."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from ipaddress import IPv4Address
 

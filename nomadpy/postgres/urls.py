@@ -1,7 +1,5 @@
 """Recognize and rewrite the connection URLs in a job's variable. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 There is never a second spare. Every commit is on two volumes, so any placement of the members includes one of them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Sequence
 

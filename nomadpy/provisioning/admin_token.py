@@ -1,7 +1,5 @@
 """Get a management token from the server on this host. As a script, it takes configuration paths and prints JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import json

@@ -3,8 +3,6 @@
 The wheel is assembled from this package's own files, so it needs no source archive, build tools or package index.
 """
 
-from __future__ import annotations
-
 import base64
 import csv
 import hashlib

@@ -1,7 +1,5 @@
 """Give a cluster that was installed by hand the CA that signed its certificates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.api_client.client import Client, Settings

@@ -1,7 +1,5 @@
 """Name the running jobs that this version treats differently from the previous release."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """The setup steps that are the same on this host and over SSH."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """List a cluster's hosts and their saved logins."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client

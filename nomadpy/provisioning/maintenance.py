@@ -1,7 +1,5 @@
 """Take a host out of service for a restart, predict what that interrupts, and check that the cluster has recovered."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

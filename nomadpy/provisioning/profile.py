@@ -1,7 +1,5 @@
 """The settings that a node passes on to the host that replaces it."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.config.cluster_defaults import quoted

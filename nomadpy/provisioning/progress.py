@@ -1,7 +1,5 @@
 """How host operations report what they do, and obtain the decisions that a plan could not foresee."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Sequence

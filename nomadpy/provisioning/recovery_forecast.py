@@ -1,7 +1,5 @@
 """Predict which copy each lost volume will be recovered from. It works without a leader, so a plan can show it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Identify a dead host, and plan the recovery of its volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

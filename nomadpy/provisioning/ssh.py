@@ -4,8 +4,6 @@ One connection serves a whole command, so the user logs in once. The remote comm
 secrets all travel on standard input.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import getpass

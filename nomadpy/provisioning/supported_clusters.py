@@ -1,7 +1,5 @@
 """Refuse to operate on a cluster that is behind the previous release."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.api_client.errors import CliError

@@ -1,7 +1,5 @@
 """Name the snapshots that `cluster upgrade` saves on this machine, and delete them once the upgrade is finalized."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

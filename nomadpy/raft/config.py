@@ -1,7 +1,5 @@
 """Raft settings, peers, and the state machine interface."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Protocol, runtime_checkable
 

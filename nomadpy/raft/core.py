@@ -14,8 +14,6 @@ Other modules refer to these rules by number:
  M9 Until a server whose disk went back has caught up, it votes only for a log that is as complete as every other voter's.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

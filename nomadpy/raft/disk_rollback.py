@@ -4,8 +4,6 @@ A server that was restored from a disk snapshot has forgotten votes and entries 
 tell: each remembers how far the others had come, and returns that in the handshake, which precedes any vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.raft.messages import Durable, Standing

@@ -4,8 +4,6 @@ Every write waits for one handoff to this thread and back. `run_in_executor` tak
 it chains a thread-safe future to an asyncio future.
 """
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -5,8 +5,6 @@ and votes. A leader counts its own entries only in a later round. Messages and p
 next batch. Any exception or failed sync is fatal, because a successful retry would not prove that the data is durable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import heapq

@@ -3,8 +3,6 @@
 A change takes effect as soon as it is appended, even if uncommitted, and is undone if its entry is truncated.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

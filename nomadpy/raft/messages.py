@@ -4,8 +4,6 @@ A request goes on the stream that its sender dialed, and the response returns on
 array, and tags are never reused.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 PROTOCOL_VERSION = 1

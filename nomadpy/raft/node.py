@@ -3,8 +3,6 @@
 The round loop in main_loop.py does the work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Callable

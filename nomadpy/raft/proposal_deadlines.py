@@ -1,7 +1,5 @@
 """Time out proposals. Those with nearly the same deadline share one timer, which is cheaper than one for each."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Any

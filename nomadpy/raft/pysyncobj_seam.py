@@ -5,8 +5,6 @@ clock are replaced with stubs that do nothing or raise. `core.py` and `replica.p
 compaction and membership.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import inspect

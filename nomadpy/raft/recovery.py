@@ -8,8 +8,6 @@ the survivors decides the fate of possibly committed entries, and the longest lo
 a lost server cannot return and mix in its log.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 

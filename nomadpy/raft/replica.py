@@ -3,8 +3,6 @@
 Elections and messages are in core.py, whose docstring defines the rules M1 to M9.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.raft import membership_history as conf

@@ -1,7 +1,5 @@
 """The leader's side of replication: follower progress, what to send next, and pending reads."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Protocol
 

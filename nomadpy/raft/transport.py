@@ -5,8 +5,6 @@ flushes the early queue (appends, which a leader can send before its own sync) a
 votes). A peer that cannot keep up is disconnected, and resumes from the entries that it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -3,8 +3,6 @@
 The current data is backed up first, so the restore can be undone. Progress is kept in a variable, so it can be resumed.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from typing import NamedTuple

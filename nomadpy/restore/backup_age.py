@@ -1,7 +1,5 @@
 """Notice a recovery file that leads to backups which the cluster no longer adds to."""
 
-from __future__ import annotations
-
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND, duration_in_words
 

@@ -1,7 +1,5 @@
 """Restore a lost cluster: set the hosts up from a rewritten snapshot, and then restore the data."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import re

@@ -1,7 +1,5 @@
 """What a rotation of all credentials has to do, how far it has come, and what it leaves to a person."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

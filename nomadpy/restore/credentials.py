@@ -1,7 +1,5 @@
 """Replace every credential that an administrator's laptop or recovery file gives access to."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -119,7 +117,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
                 journal.left[step] = actions[step]()
                 journal.done.append(step)
                 self._file.write(journal)
-        except (CliError, KeyboardInterrupt):
+        except CliError, KeyboardInterrupt:
             is_paused = journal.had_backups_on and "backup-keys" not in journal.done
             paused = ", and backups are paused until it is" if is_paused else ""
             self.progress.warn(f"The rotation is not finished{paused}. Run this command again.")

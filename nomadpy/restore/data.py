@@ -1,7 +1,5 @@
 """Bring a restored cluster's data back, and then let its jobs run. Every step can be repeated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.api_client.client import Client

@@ -3,8 +3,6 @@
 The volumes are filled before the stack is planned, so `up` then finds what a plain `down` would have left.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -3,8 +3,6 @@
 A record can only take access away, so a forged one gains nothing.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

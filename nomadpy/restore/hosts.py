@@ -1,7 +1,5 @@
 """Decide what each new host becomes, and check that the restore may use it."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

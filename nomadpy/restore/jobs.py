@@ -1,7 +1,5 @@
 """Wait for restored jobs to work."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.monitoring.polling import poll

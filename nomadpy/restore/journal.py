@@ -1,7 +1,5 @@
 """What a restore has to do, and how far it has come. It is stored as JSON, so new fields need defaults."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ The new recovery file is written before the cluster changes and also has the ear
 cluster wherever the rotation is interrupted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Choose the snapshot for a cluster's restore, and list what it has to bring back."""
 
-from __future__ import annotations
-
 import io
 import sys
 import tempfile

@@ -4,8 +4,6 @@ This happens before any server loads it, so no server ever knows an old host's a
 credentials without the settings in `restore_mode`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Choose a volume's backup, and run the servers' operations on it. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

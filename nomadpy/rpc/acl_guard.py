@@ -7,8 +7,6 @@ checked again when its result is ready, because it may have blocked for minutes.
 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, Protocol, TypeVar

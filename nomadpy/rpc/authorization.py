@@ -10,8 +10,6 @@ An object that the caller cannot read is treated like a missing one: "not found"
 request's namespace, and a denial otherwise. A `deny` rule for one object overrides the namespace's capabilities (rpc/denials.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Literal, Protocol, TypeVar
 

@@ -4,8 +4,6 @@ The API, the client and the CLI reach the cluster only through a Caller. A serve
 and a client sends the call to a server.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 

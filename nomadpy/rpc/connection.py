@@ -5,8 +5,6 @@ queued requests, unsent bytes and each stream's window. Framing is in frames.py,
 listener.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -417,7 +415,7 @@ class Connection:
     def _fail(self, call_id: int, error: NomadError) -> None:
         try:
             self._post(self._frames.fail(call_id, error.to_wire()))
-        except (NomadError, TypeError, ValueError, OverflowError, RecursionError):
+        except NomadError, TypeError, ValueError, OverflowError, RecursionError:
             log.exception("failed to send an rpc error", error=type(error).__name__)
             minimal = {"code": error.code, "message": error.message[:4096], "status": error.status}
             self._post(self._frames.fail(call_id, {**minimal, "details": {}}))

@@ -3,8 +3,6 @@
 A run is also a job, with allocations, evaluations, logs and events, so its rule has to hold on those routes too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

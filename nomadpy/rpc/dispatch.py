@@ -4,8 +4,6 @@ A NomadError is sent to the caller. Any other exception is a bug: it is logged w
 type.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -8,8 +8,6 @@ Any violation raises ProtocolError and closes the connection: an oversized frame
 decreasing ID, an unsolicited reply, or a chunk beyond the window.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

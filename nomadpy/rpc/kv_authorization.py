@@ -1,7 +1,5 @@
 """The authorization rules for KV writes and sessions. Pure; see authorization.py."""
 
-from __future__ import annotations
-
 from nomadpy.acl.missing_permission import key_refusal
 from nomadpy.acl.permissions import Rights
 from nomadpy.models import calls

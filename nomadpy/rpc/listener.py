@@ -3,8 +3,6 @@
 `R` is Raft, for servers only, and `C` is calls. Other streams, and those over the connection limits, are rejected and logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 The output is either plain text, or JSON objects with base64 text and `{}` as a heartbeat every second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import collections

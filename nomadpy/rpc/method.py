@@ -4,8 +4,6 @@ The methods are constants in rpc/methods/. Their wire names never change, becaus
 upgrade.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Generic, Literal, TypeVar
 
 import msgspec

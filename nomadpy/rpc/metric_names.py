@@ -4,8 +4,6 @@ Every method has a rate, `nomad.nomad.rpc.<endpoint>.<read|list|write>`, and a t
 were observed on a running Nomad, which uses "client" for nodes.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

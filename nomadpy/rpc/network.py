@@ -4,8 +4,6 @@ Agents use TLS over TCP (`rpc/tls_network.py`), and the simulator has its own im
 deliver bytes in order, and lose them only by disconnecting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ After a failed dial, calls fail immediately with UnreachableError for an exponen
 to another peer. Connections also serve incoming calls, which is how servers reach clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Call API methods in another region through the local servers."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 
 import msgspec

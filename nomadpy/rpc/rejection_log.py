@@ -4,8 +4,6 @@ Each address gets a burst of lines, then one every few seconds with a count of t
 and memory is bounded.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from nomadpy.runtime import logs

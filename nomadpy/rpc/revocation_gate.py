@@ -4,8 +4,6 @@ Revoked certificates are always rejected. While the CA key may be in the wrong h
 so the bundle then lists the only keys that may open RPC and Raft connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable

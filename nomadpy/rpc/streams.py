@@ -3,8 +3,6 @@
 Streams over a connection are in connection.py, and also read through an Inbox.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

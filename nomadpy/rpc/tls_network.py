@@ -5,8 +5,6 @@ A peer without a certificate from our CA is rejected by the TLS layer and logged
 addresses are allowed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

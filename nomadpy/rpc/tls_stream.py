@@ -3,8 +3,6 @@
 Handshakes and authentication are in tls_network.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Exponential backoff. This imports nothing, so that the pure core and the proxy process can use it."""
 
-from __future__ import annotations
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from nomadpy.runtime.entropy import Entropy

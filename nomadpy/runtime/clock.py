@@ -1,7 +1,5 @@
 """The only module that reads the system clocks. Everything else takes a Clock."""
 
-from __future__ import annotations
-
 import time
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The only source of randomness. Everything else takes an Entropy."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import MutableSequence, Sequence

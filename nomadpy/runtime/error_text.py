@@ -1,7 +1,5 @@
 """Rewrite error text for people: no Python error numbers, and no nested lists of errors."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -5,8 +5,6 @@ have happened or may still happen, so retry only idempotent calls. When in doubt
 (code, message, details) and are raised as the same class on the other side.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 LOCAL_FAILURES = (MemoryError, OSError)

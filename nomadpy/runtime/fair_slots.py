@@ -1,7 +1,5 @@
 """A semaphore that serves its waiters round-robin by owner."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

@@ -19,8 +19,6 @@ many objects as they create, so new objects would pile up uncollected. `collect_
 time-based collections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

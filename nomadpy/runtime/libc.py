@@ -3,8 +3,6 @@
 The task supervisor imports this module without site-packages, so keep its imports minimal.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -4,8 +4,6 @@ Use `log = logs.get(__name__)`, then `log.info("plan applied", eval_id=..., inde
 never fields. Records also go to a ring buffer that `/v1/agent/monitor` reads.
 """
 
-from __future__ import annotations
-
 import collections
 import json
 import logging

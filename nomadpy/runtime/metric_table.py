@@ -4,8 +4,6 @@ Call `table.put(key, labels, values)` when an object changes. Labels are rendere
 most MAX_ROWS rows, and `dropped` counts the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 
 import msgspec

@@ -8,8 +8,6 @@ Requests only append a duration to a list or increment an integer. Those are agg
 of an interval, and when a list is full.
 """
 
-from __future__ import annotations
-
 import bisect
 import collections
 import functools

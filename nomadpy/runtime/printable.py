@@ -1,7 +1,5 @@
 """Format text for people, and escape control sequences, invisible characters and line breaks in it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 _CONTROL_CHARACTERS = (

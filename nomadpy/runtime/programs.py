@@ -1,7 +1,5 @@
 """Run a program to completion and capture its output as text, or find out whether a running one is outdated."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

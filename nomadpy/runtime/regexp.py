@@ -4,8 +4,6 @@ Nodes match constraints of stored jobs, and servers match filters of requests. W
 could keep a server busy for hours.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
@@ -144,7 +142,7 @@ def _group(match: Any, reference: re.Match[str]) -> str:
         return "$"
     try:
         return match.group(int(name) if name.isdigit() else name) or ""
-    except (IndexError, KeyError, ValueError):
+    except IndexError, KeyError, ValueError:
         return ""
 
 

@@ -1,7 +1,5 @@
 """Bound the memory of large read responses that are waiting to be sent. Equal responses share one copy."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Hashable, Iterator

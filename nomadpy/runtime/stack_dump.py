@@ -4,8 +4,6 @@ Identical stacks are shown once, with a count. The dump contains file and functi
 values.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import os

@@ -3,8 +3,6 @@
 Drains and rebalancing both use `budget_of`. The budget limits only operator actions, not failures or job updates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.jobspec.availability import least_up

@@ -1,7 +1,5 @@
 """Convert a pass's outcome to a Decision: the plan, the finished evaluation, and a blocked evaluation for anything unplaced."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, AllocationListStub

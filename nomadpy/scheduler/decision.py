@@ -1,7 +1,5 @@
 """The result of a scheduling pass, and the evaluations that record it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

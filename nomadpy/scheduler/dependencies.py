@@ -8,8 +8,6 @@ or any later one. A job has failed when it has exhausted its restarts and resche
 pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Literal, NamedTuple
 

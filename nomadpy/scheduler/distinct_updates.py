@@ -1,7 +1,5 @@
 """Decide which allocations can be updated in place under a new version's distinct_* constraints."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -10,8 +10,6 @@ failure rate of the nodes where the job succeeds, and if either
 Everything is derived from the job's live allocations and a bounded number of ended ones, so nothing is stored.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Iterable

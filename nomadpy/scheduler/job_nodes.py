@@ -1,7 +1,5 @@
 """Match nodes against a job's node pool and datacenters."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -4,8 +4,6 @@ A retry waits for a node on which it has not failed, and every allocation avoids
 Neither rule can strand a job: it applies only if another node has capacity, or will once its batch work has finished.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Mapping
 

@@ -3,8 +3,6 @@
 `distinct_hosts` and `distinct_property` depend on other allocations and are in placement/distinct.py.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.device_attributes import Quantity, quantity
 from nomadpy.runtime.regexp import compile_pattern
 from nomadpy.scheduler.versions import satisfies

@@ -1,7 +1,5 @@
 """The results that a scheduling pass accumulates before they become a decision."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation, AllocationMetric

@@ -1,7 +1,5 @@
 """Build a plan's allocations: new ones, and running ones that are updated in place to a new job version."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

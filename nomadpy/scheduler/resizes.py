@@ -1,7 +1,5 @@
 """Decide which allocations take a new CPU and memory size in place, because their nodes and quota have the room."""
 
-from __future__ import annotations
-
 import functools
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -4,8 +4,6 @@ Pure: the same inputs, including the entropy state, produce the same decision, a
 submits the plan, or writes the evaluations if there is no plan.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 

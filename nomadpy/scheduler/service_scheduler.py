@@ -1,7 +1,5 @@
 """Schedule service and batch jobs: reconcile, choose nodes, and build the plan."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The scheduler settings for a job: the cluster's, overridden by those of its node pool."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.cluster.operator import SchedulerConfiguration

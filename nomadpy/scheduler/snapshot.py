@@ -1,7 +1,5 @@
 """The read-only state interface that the scheduler depends on."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import Protocol

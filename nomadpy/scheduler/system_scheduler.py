@@ -1,7 +1,5 @@
 """Schedule system and sysbatch jobs: one allocation of each group on every node that can run it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 
 import msgspec

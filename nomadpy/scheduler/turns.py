@@ -4,8 +4,6 @@ The job with the fewest live allocations goes first, so that long runs cannot co
 the one whose last finished allocation was placed earliest. A parameterized job counts as one job with all of its runs.
 """
 
-from __future__ import annotations
-
 import itertools
 
 from nomadpy.models.allocations.history import Phase, history_key, owner_of

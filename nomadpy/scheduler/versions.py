@@ -6,8 +6,6 @@ support `~>`, and sorts prereleases before their release, so `1.7.0-beta` satisf
 behavior of hashicorp/go-version as used by Nomad's constraints.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import NamedTuple

@@ -6,8 +6,6 @@ While a new version waits, the previous version keeps running, and its lost allo
 version, unless the job was stopped in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -6,8 +6,6 @@ there have finished. Nothing is stopped, and work that would not fit even then c
 rank whose turn comes first (turns.py) claims room for one allocation.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Sequence

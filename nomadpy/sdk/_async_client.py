@@ -3,8 +3,6 @@
 Each operation has its own thread, so long waits cannot exhaust a pool. Canceling it interrupts the thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator

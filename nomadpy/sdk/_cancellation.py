@@ -1,7 +1,5 @@
 """Deadlines, and interrupting the sleeps and socket reads of another thread."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

@@ -1,7 +1,5 @@
 """The synchronous client."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """The CLI's HTTP client, extended with interruption and with errors that say whether a request took effect."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import socket

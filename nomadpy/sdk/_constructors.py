@@ -1,7 +1,5 @@
 """Build job structs with a job file's defaults. A bare struct has zeros instead, which the servers take literally."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Literal

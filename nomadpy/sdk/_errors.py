@@ -1,7 +1,5 @@
 """The errors and warnings that only the SDK raises. The rest are the servers' own, from runtime/errors.py."""
 
-from __future__ import annotations
-
 import inspect
 import warnings
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Hold a fault on a service during a block, and check that it had an effect."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Load and validate jobs without a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping, Sequence

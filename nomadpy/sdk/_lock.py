@@ -3,8 +3,6 @@
 A lease is measured from before its request is sent, so it always ends here before it ends on the servers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import functools
@@ -48,7 +46,7 @@ class Lock:
             response = send(
                 "PUT", variable_path(self.path), self._body, {operation: ""}, timeout_s=timeout_s
             )
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             return False
         return response.status != 409
 

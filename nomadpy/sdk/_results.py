@@ -1,7 +1,5 @@
 """The values that the SDK returns where the API has no suitable struct."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Start runs, wait for them with blocking requests, and read their results."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import deque

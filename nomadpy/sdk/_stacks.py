@@ -1,7 +1,5 @@
 """Run the stack library for the SDK: with its exceptions, warnings, timeouts and cancellation."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Read and write variables and KV entries. An index of 0 means that the object does not exist."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote

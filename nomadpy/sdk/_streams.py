@@ -1,7 +1,5 @@
 """Iterate over events and log lines, resuming after a lost connection without gaps or duplicates."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator
 from contextlib import closing

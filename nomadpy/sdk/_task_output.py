@@ -1,7 +1,5 @@
 """Collect the output of a finished task, or of a command that runs in a task."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Send requests from any thread, and retry them without applying a write twice."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import deque

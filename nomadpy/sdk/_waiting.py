@@ -1,7 +1,5 @@
 """Wait for the outcome of one change to a job. The servers' health assessment is the source of truth."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from nomadpy.api_client.client import escaped

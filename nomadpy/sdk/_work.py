@@ -1,7 +1,5 @@
 """A run as a warm worker's function gets it."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

@@ -1,7 +1,5 @@
 """Turn a Python function into a warm worker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.sdk._work import Work

@@ -1,7 +1,5 @@
 """The HTTP server behind `serve`. It implements the worker's side of agent/workers/request.py and response.py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hmac
@@ -81,7 +79,7 @@ class Handler:
                 outputs = outputs_of(work)
             except ValidationError as error:
                 return web.Response(status=422, text=f"{error}\n")
-            except (Exception, SystemExit):  # noqa: BLE001 - the function's failure is the run's result
+            except Exception, SystemExit:  # noqa: BLE001 - the function's failure is the run's result
                 text = traceback.format_exc()
                 sys.stderr.write(f"Run {work.run_id} failed:\n{text}")
                 return web.Response(status=500, body=text.encode(errors="replace"))

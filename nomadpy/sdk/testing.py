@@ -1,7 +1,5 @@
 """A pytest plugin that runs jobs on a temporary dev agent. Enable it with `pytest_plugins = ["nomadpy.sdk.testing"]`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ The core replicates the state, authenticates callers, schedules jobs and tracks 
 those. Raft, the network, the clock and the entropy source are injected by process.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -3,8 +3,6 @@
 All I/O dependencies are injected, so the daemon and the simulator build the same server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Generic, TypeVar

@@ -1,7 +1,5 @@
 """The complete server: the core (core_server.py), and the list of its features."""
 
-from __future__ import annotations
-
 from nomadpy.server.alerts import feature as alerts
 from nomadpy.server.applications.backups import feature as backups
 from nomadpy.server.applications.faults import feature as faults

@@ -1,7 +1,5 @@
 """Route a request to the server that it names."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from nomadpy.models.calls import FaultStart, Inspect

@@ -1,7 +1,5 @@
 """Run simulator seeds, as in `python -m nomadpy.simulator --seeds 1-300`, and print how to replay any that fail."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import concurrent.futures

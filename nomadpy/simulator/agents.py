@@ -4,8 +4,6 @@ They register, send heartbeats, fetch allocations and report their status. A tas
 (seconds, or forever if absent), `exit_code` and `stop_for` (the seconds that it takes to stop).
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Run one seed in which servers' clocks jump by hours or years, and check that nothing lasts once they are right."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

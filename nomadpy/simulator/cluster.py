@@ -1,7 +1,5 @@
 """Build servers and clients on virtual time, with a network and disks that can fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

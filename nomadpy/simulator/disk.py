@@ -4,8 +4,6 @@ After a power loss, a file keeps its synced contents plus a random prefix of lat
 plus a random prefix of later changes.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

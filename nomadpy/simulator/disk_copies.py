@@ -4,8 +4,6 @@ Invariants: no acknowledged write is lost; no term has two leaders; and while th
 receives no log entry, casts no vote, and does not take over the original's address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """Inject a seeded sequence of crashes, power cuts, partitions and lost heartbeats, and heal each one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 
@@ -109,7 +107,7 @@ class Faults:
             )
         except ConflictError:
             return False
-        except (NomadError, TimeoutError):
+        except NomadError, TimeoutError:
             self._may_be_finalized = True
             return False
         # A leader that runs the earlier version confirms that it has nothing to finalize.
@@ -179,7 +177,7 @@ class Faults:
             async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
                 async with server.open(operator.SNAPSHOT_SAVE, Read()) as stream:
                     pieces = [piece async for piece in _received(stream)]
-        except (NomadError, TimeoutError, OSError):
+        except NomadError, TimeoutError, OSError:
             return
         self._saved = b"".join(pieces[1:])
 
@@ -194,7 +192,7 @@ class Faults:
                     await stream.send(self._saved)
                     await stream.finish()
                     await stream.receive()
-        except (NomadError, TimeoutError, OSError):
+        except NomadError, TimeoutError, OSError:
             self.done.append("restore-snapshot-unanswered")
             self.unanswered_restore = True
 
@@ -242,7 +240,7 @@ class Faults:
             return
         try:
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
-        except (NomadError, TimeoutError):
+        except NomadError, TimeoutError:
             # This is a fault in itself: the operator does not know the outcome.
             self.done.append(f"{method}-unanswered")
 

@@ -4,8 +4,6 @@
 exception with the details.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container
 from itertools import combinations

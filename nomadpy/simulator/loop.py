@@ -4,8 +4,6 @@ The loop also removes asyncio's one source of nondeterminism: tasks are kept in 
 hash is its sequence number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -5,8 +5,6 @@ connections break after `give_up_s`, and a dial across it, or to a powered-off h
 network's timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 They survive agent crashes and power loss. Creating one takes time and sometimes fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

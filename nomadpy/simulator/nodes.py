@@ -4,8 +4,6 @@ Many nodes share a few connections, so one process can stand in for thousands of
 and `live` ones also fetch their allocations and report them as running.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Freeze a simulated process, as SIGSTOP does: its tasks stop, but its clocks and connections do not."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Run one seed: start a cluster, send requests, inject faults, heal them, and check the result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ names, and it leaves nothing behind. The snapshot becomes its Raft snapshot dire
 extend the log to the snapshot's index, which takes time in proportion to the cluster's age.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

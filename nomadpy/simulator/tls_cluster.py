@@ -4,8 +4,6 @@ Every host has real certificate files and runs the daemon's renewal and trust sy
 imitated: it checks the peer's chain against the CAs that the other host has loaded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable

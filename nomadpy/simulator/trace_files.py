@@ -1,7 +1,5 @@
 """Read cluster traces from CSV files, including those saved by a spreadsheet."""
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Sequence

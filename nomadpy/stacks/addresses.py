@@ -1,7 +1,5 @@
 """List where a stack or a job can be reached from outside the cluster."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -1,7 +1,5 @@
 """Apply and remove stacks. All possible validation happens before the first write."""
 
-from __future__ import annotations
-
 import dataclasses
 import shlex
 from collections.abc import Callable, Collection, Sequence

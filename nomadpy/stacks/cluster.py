@@ -1,7 +1,5 @@
 """Check a stack against the cluster's nodes, and read what an import needs to know about the cluster."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Find the stored data that a plan would detach or discard."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Read a deployed stack, and what backs its mounts."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Sequence
 from typing import NamedTuple

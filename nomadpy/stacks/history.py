@@ -1,7 +1,5 @@
 """Match a stack's releases to its jobs' versions, and choose the one to roll back to. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from nomadpy.api_client.views import view

@@ -1,7 +1,5 @@
 """Make a user's job file part of a stack."""
 
-from __future__ import annotations
-
 import os.path
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Find a stack's jobs, and read their structure."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup

@@ -1,7 +1,5 @@
 """Let one command at a time change a stack."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.monitoring.command_lock import BusyError, CommandLock
 from nomadpy.models.stacks.variables import lock_path
 

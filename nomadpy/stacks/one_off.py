@@ -3,8 +3,6 @@
 It is a child of that job, which gives it the service's variables, workload policies and network identity.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import NamedTuple
 

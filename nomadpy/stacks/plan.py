@@ -1,7 +1,5 @@
 """Work out what deploying a stack changes, and reject a plan that would lose data without the user's consent."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Collection, Iterator, Sequence

@@ -4,8 +4,6 @@ Otherwise the service would be down for the whole download, and a misspelled tag
 uses a short batch job, so the node applies the same credentials and policies as it does for the service.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A stack's record: its releases and its storage decisions, kept in a variable so that they outlive its jobs."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Apply a stack's plan: prepare its storage, submit its release, and record what it was made from."""
 
-from __future__ import annotations
-
 import copy
 import functools
 from collections.abc import Callable, Sequence, Set

@@ -4,8 +4,6 @@ The variable is never rewritten, so reverting the job also reverts the files. It
 would let anyone who can read the job test guesses at a password.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import dataclasses

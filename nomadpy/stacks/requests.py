@@ -1,7 +1,5 @@
 """API requests that several stack operations share. All raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Follow a stack's jobs as they come up in dependency order, and as they stop."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view

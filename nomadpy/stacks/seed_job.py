@@ -1,7 +1,5 @@
 """Fill a new volume from a data image, with a short batch job on the volume's node."""
 
-from __future__ import annotations
-
 import contextlib
 
 from nomadpy.api_client.client import Client

@@ -3,8 +3,6 @@
 The record marks each volume as incomplete before it is created, so an interrupted copy is never mistaken for data.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from functools import partial

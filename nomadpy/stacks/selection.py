@@ -1,7 +1,5 @@
 """Reduce a stack to some of its services. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from nomadpy.api_client.errors import CliError

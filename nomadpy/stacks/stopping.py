@@ -1,7 +1,5 @@
 """Let a stack's work finish: wait for its migrations, and stop its jobs in reverse dependency order."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Keep a stack's Compose variables in the cluster, and the inputs that each version of its jobs was deployed with."""
 
-from __future__ import annotations
-
 import base64
 import re
 import zlib
@@ -97,7 +95,7 @@ def read_projects(client: Client, state: StackState) -> list[SavedProject]:
     try:
         packed = zlib.decompressobj().decompress(base64.b64decode(items[_ITEM]), _MAX_PROJECT_BYTES)
         return [row for row in msgspec.msgpack.decode(packed, type=list[SavedProject]) if row.paths]
-    except (KeyError, ValueError, zlib.error, msgspec.DecodeError):
+    except KeyError, ValueError, zlib.error, msgspec.DecodeError:
         client.warn(f'Ignoring the damaged variable "{path}".')
         return []
 

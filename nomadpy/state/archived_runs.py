@@ -5,8 +5,6 @@ array of runs, compressed with zlib. Versions of zlib compress differently, so o
 its bytes.
 """
 
-from __future__ import annotations
-
 import functools
 import zlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The keys of the jobs table's `claims` index, which lets a conflict check read only the jobs that can conflict."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.jobs.job import Job, proxied_services_of

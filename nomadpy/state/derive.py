@@ -6,8 +6,6 @@ an allocation's final status stays counted after it is deleted.
 Source: updateSummaryWithAlloc, updateDeploymentWithAlloc, getJobStatus in nomad/state/state_store.go of Nomad.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models import gotime

@@ -3,8 +3,6 @@
 Lists are in key order unless the docstring says otherwise; a missing row is None.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar

@@ -4,8 +4,6 @@ A name's hash selects a bucket, and supplies a 4-byte tag. A bucket is a byte st
 Tags can collide, so readers must check the run that they find. Changing the hash or the layout needs a new log format.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterator

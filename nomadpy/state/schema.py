@@ -3,8 +3,6 @@
 Keys and indexes are not part of any format: snapshots store only rows, and indexes are rebuilt.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from operator import attrgetter, itemgetter
 from typing import Any

@@ -3,8 +3,6 @@
 Libraries quote URLs and responses in their errors, so a failure is reported only as a known phrase or a status code.
 """
 
-from __future__ import annotations
-
 import io
 import ipaddress
 import logging

@@ -1,7 +1,5 @@
 """A pool of worker processes that start on demand and exit when idle. The worker side is in serving.py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 Each message is a four-byte length followed by MessagePack. An initial empty response signals that the worker is ready.
 """
 
-from __future__ import annotations
-
 import resource
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The messages between an agent (api/web_operations.py) and its worker (ui_worker/)."""
 
-from __future__ import annotations
-
 import msgspec
 
 

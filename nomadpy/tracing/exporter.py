@@ -1,7 +1,5 @@
 """Queue spans and export them from a thread, so that a slow or dead collector blocks nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

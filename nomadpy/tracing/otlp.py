@@ -1,7 +1,5 @@
 """Encode and send spans with the OpenTelemetry SDK. Only exporter.py imports this, and lazily."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import threading

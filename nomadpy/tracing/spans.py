@@ -7,8 +7,6 @@ Spans carry only IDs, names, counts and fixed text. Error messages are left out,
 quote environment variables, rendered templates or URLs with credentials.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Mapping
 

@@ -3,8 +3,6 @@
 They run as the agent's user, so none may read or write local files.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 

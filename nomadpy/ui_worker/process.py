@@ -1,7 +1,5 @@
 """The worker process behind /ui/api (api/web_operations.py)."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The operations of an application's page that deploy, scale, configure and restore it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Report whether a stack's data is safe, from the facts behind `up`'s summary and `backup status`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Find the jobs whose secret blocks or templates name a variable."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.api_client.client import Client

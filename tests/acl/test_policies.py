@@ -1,7 +1,5 @@
 """Policy parsing, and the permissions that policies grant."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -149,7 +147,7 @@ quota { policy = "reed" }
 def test_arbitrary_text_never_crashes_the_parser(text: str) -> None:
     try:
         check_rules(text)
-    except (HclError, InvalidRequestError):
+    except HclError, InvalidRequestError:
         with contextlib.suppress(InvalidRequestError):
             parse_rules(text)
     else:

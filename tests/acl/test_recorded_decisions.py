@@ -4,8 +4,6 @@
 and denied. `error` is set for rejected policies.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An agent resolves API tokens through a server, and uses its cache while no server responds."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The allocation lifecycle in a full agent, from desired state to the driver and back."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

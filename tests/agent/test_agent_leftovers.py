@@ -1,7 +1,5 @@
 """Allocations are eventually cleaned up despite failures, agent crashes and full disks."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from typing import Any

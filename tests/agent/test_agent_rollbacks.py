@@ -1,7 +1,5 @@
 """A client resends its state when a snapshot restore or a loss of quorum rolls back the servers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

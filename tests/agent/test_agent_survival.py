@@ -1,7 +1,5 @@
 """Real tasks are unaffected when their agent process is killed at any point."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sqlite3

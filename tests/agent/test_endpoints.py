@@ -1,7 +1,5 @@
 """A node's responses, compared with recordings of a real Nomad."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

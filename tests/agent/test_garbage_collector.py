@@ -1,7 +1,5 @@
 """Which terminal allocations are garbage collected."""
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A task's definition as seen from inside real containers and processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Task environment variables and `${...}` interpolation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

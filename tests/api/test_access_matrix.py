@@ -1,7 +1,5 @@
 """Every route with every kind of token, on a leader, a follower and a client (see access_table.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

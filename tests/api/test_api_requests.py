@@ -1,7 +1,5 @@
 """Request parsing and validation before the Caller."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

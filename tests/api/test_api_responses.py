@@ -1,7 +1,5 @@
 """HTTP responses: headers, pretty printing, gzip, streams and agent endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

@@ -1,7 +1,5 @@
 """Routing uses the percent-encoded path, so names can contain any character."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import pytest

@@ -1,7 +1,5 @@
 """The audit log: two events for each request, what they hold, and what happens when they cannot be written."""
 
-from __future__ import annotations
-
 import json
 import os
 import pathlib

@@ -1,7 +1,5 @@
 """A `deny` in each kind of rule, next to a policy that grants everything else, on every route of access_table.py."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Origin and Host headers that cannot be parsed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.api.serving import serving

@@ -1,7 +1,5 @@
 """Rate limits per client address."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.api.rate_limit import MAX_CLIENTS, ClientLimit, TooManyRequestsError

@@ -1,7 +1,5 @@
 """Serving the web UI's files."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """With --against, benchmarks repeat their work on a second server and print both results. Real servers, tiny sizes."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Isolate the tests from the developer's environment variables."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

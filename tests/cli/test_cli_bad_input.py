@@ -1,7 +1,5 @@
 """Invalid input to any command produces a message and an exit code, never a traceback or an internal error."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import pathlib

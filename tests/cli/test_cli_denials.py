@@ -1,7 +1,5 @@
 """CLI output when the agent denies a request."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.acl.compiled import CompiledRights

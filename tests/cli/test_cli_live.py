@@ -1,7 +1,5 @@
 """Live progress: a block redrawn in place and then a summary on a terminal, and plain lines otherwise."""
 
-from __future__ import annotations
-
 import io
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The command tree loads lazily, is complete and never prints a traceback."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 import socket

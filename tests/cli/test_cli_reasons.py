@@ -1,7 +1,5 @@
 """Commands explain task failures, what keeps running after Ctrl-C, and what is about to be drained."""
 
-from __future__ import annotations
-
 import io
 import json
 import pathlib

@@ -1,7 +1,5 @@
 """Tokens, environment variables and JSON specifications from hand-edited files."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `-t` flag formats API data with Go's text/template syntax."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.jobspec.template.engine import TemplateError, render

@@ -1,7 +1,5 @@
 """Every Nomad command and flag is either implemented or listed in not_offered.py with a reason."""
 
-from __future__ import annotations
-
 import pathlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading both layouts of `docker save`."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import hashlib

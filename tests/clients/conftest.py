@@ -1,7 +1,5 @@
 """Fixtures for third-party clients: a dev agent, and a client node with mutual TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Job lifecycle commands, run in sequence against a dev agent."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

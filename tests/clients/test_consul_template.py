@@ -1,7 +1,5 @@
 """consul-template reads services and variables from a development agent, and follows them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

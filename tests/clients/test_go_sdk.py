@@ -1,7 +1,5 @@
 """Nomad's Go SDK works against a development agent with access control. The program that uses it is in tests/clients/go/."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Prometheus is not run: a query has data if its metrics have series with all the labels that it uses.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ docs/how-to/data-tools.md.
 Methods, parameters, headers and response fields follow the plugin's NomadApi and NomadCloud classes.
 """
 
-from __future__ import annotations
-
 import json
 import queue
 import sys

@@ -1,7 +1,5 @@
 """nomad-tools works against a dev agent, with our CLI installed as `nomad`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

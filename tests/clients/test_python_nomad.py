@@ -1,7 +1,5 @@
 """python-nomad works against a development agent with access control, and against a client node with a client certificate."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """A task calls the API through the socket in its secrets directory, with its workload identity."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """`./run compare`: run the probes on Nomad, Docker Swarm and nomadpy, update the recordings, and report the differences."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One agent, Nomad or nomadpy, as probes use it. Both get the same configuration."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A stand-in for a Consul agent and a download server, which records what it is sent."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -1,7 +1,5 @@
 """`./run compare --corpus DIR`: check other people's job files against Nomad, without running them as they are."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

@@ -1,7 +1,5 @@
 """The part of the corpus comparison that runs in the sandbox: parse files with Nomad, or run probe jobs on one agent."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

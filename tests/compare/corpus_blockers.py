@@ -3,8 +3,6 @@
 Remove a rule when the product gains the feature.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

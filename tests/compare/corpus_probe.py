@@ -5,8 +5,6 @@ ours, including the command and where templates are written. There are no checks
 `writeToFile`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

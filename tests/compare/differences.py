@@ -1,7 +1,5 @@
 """Compare observations with Nomad's recordings and with the manual's table of deliberate differences."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

@@ -4,8 +4,6 @@ A free-text field gets a marker and the variable, whose value names the level th
 certain values gets just the variable, which is valid only at the field's own level.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import Any

@@ -3,8 +3,6 @@
 Nomad answers over HTTP. For nomadpy, the functions behind those routes are called directly, which keeps `./run test` short.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

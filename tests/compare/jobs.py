@@ -1,7 +1,5 @@
 """Build probe jobs, run them, and read back what their tasks experienced, without the incidental details."""
 
-from __future__ import annotations
-
 import re
 import urllib.parse
 from typing import Any

@@ -1,7 +1,5 @@
 """Bootstrap ACLs once for the probes that share an agent."""
 
-from __future__ import annotations
-
 import threading
 
 from tests.compare.agent import Agent

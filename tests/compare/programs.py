@@ -1,7 +1,5 @@
 """Find the two programs that are compared."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

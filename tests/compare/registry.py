@@ -1,7 +1,5 @@
 """The `@probe` decorator, and the list of all probes."""
 
-from __future__ import annotations
-
 import fnmatch
 import importlib
 import pkgutil

@@ -4,8 +4,6 @@ The sandbox has its own network (no route out), host name, /etc/hosts, /etc/reso
 also a PID namespace, so nothing that a probe starts outlives it. Needs root.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

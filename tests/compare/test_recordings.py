@@ -1,7 +1,5 @@
 """nomadpy against the recordings of Nomad, and the rules by which differences are judged."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compare import differences

@@ -1,7 +1,5 @@
 """The autoscaler block. Only the operator decides which metric sources it can query."""
 
-from __future__ import annotations
-
 import pathlib
 
 import msgspec

@@ -1,7 +1,5 @@
 """Device blocks in the client configuration, and the plugins built from them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The `health_webhook` block rejects what cannot work, without quoting secrets."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.config.load import load_text

@@ -1,7 +1,5 @@
 """Validating keyring blocks, which select the provider of the key-encryption key."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.config.keyring import KeyringSettings, keyring_settings

@@ -1,7 +1,5 @@
 """Federation settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.config.load import load_text

@@ -1,7 +1,5 @@
 """Names in the `consul` domain, and Connect, as real tasks use them."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,7 +1,5 @@
 """The agent process: startup errors, shutdown, metrics and SIGHUP."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

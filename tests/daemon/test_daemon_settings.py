@@ -1,7 +1,5 @@
 """Configuration settings reach the components that use them."""
 
-from __future__ import annotations
-
 from nomadpy.agent.template.settings import TemplateSettings
 from nomadpy.config.load import load_text
 from nomadpy.config.model import Config

@@ -1,7 +1,5 @@
 """Old states are freed outside the event loop, and memory goes back to the system after a restore."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

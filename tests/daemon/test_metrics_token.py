@@ -1,7 +1,5 @@
 """`telemetry { require_token = true }` on a real agent."""
 
-from __future__ import annotations
-
 import urllib.error
 import urllib.request
 

@@ -1,7 +1,5 @@
 """`nomadpy node cleanup` on what a stopped client leaves: a real task, mount and bridge network."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

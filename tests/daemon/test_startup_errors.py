@@ -1,7 +1,5 @@
 """Configurations that an agent rejects before it opens or writes anything."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What an agent process tells systemd, received on a socket as sd_notify(3) describes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The demo's job files agree with the code that submits them."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from importlib import resources

@@ -1,7 +1,5 @@
 """Cleaning up a cluster's directory does not affect other clusters."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The demo's directory is removed however the demo ends."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

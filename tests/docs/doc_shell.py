@@ -4,8 +4,6 @@ The shell has its own network and PID namespaces, so the default ports are free 
 are not permitted, it runs directly on the host. To see a page's transcript: `python tests/docs/doc_shell.py PAGE`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """Generate the command and settings reference pages from the code."""
 
-from __future__ import annotations
-
 import re
 import typing
 from collections import Counter

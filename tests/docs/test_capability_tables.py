@@ -1,7 +1,5 @@
 """The tables in docs/how-to/access-control.md list the supported capabilities."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.acl import policy

@@ -1,7 +1,5 @@
 """Every command in the documents, run in order, in one shell for each document."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The doc harness fails a page that promises something the product does not do."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.docs import doc_shell

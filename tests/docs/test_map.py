@@ -1,7 +1,5 @@
 """Everything that the docs reference exists: links, headings, paths, ./run targets and error messages."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

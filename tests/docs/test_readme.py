@@ -1,7 +1,5 @@
 """The README's figures and the guide's Compose files match their sources."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The README's setup, pasted into an interactive shell with a fresh checkout, an empty home and a fresh Debian's PATH."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pty

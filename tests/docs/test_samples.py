@@ -1,7 +1,5 @@
 """Every configuration and every job that the documents show."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

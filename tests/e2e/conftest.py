@@ -1,7 +1,5 @@
 """Shared fixtures for real clusters: a Docker daemon and its image."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

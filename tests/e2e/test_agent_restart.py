@@ -1,7 +1,5 @@
 """An agent restart does not disturb tasks, lose or duplicate log lines, or miss an exit."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

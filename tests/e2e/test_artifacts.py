@@ -1,7 +1,5 @@
 """Artifacts on a real agent, verified through the node's files and a web server's request log."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 

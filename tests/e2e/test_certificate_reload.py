@@ -1,7 +1,5 @@
 """A running cluster switches to a new CA with SIGHUP, without restarting any agent or task."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`./run demo` explains each step, exits successfully and cleans up."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

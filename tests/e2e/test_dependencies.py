@@ -3,8 +3,6 @@
 `./run bench dependencies` runs them at full size.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Devices on a real agent: fingerprints, task and container access, and plugin crashes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The exec driver on a real agent, verified through the host's /proc, cgroups, mounts and files."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -101,7 +99,7 @@ def status_of(pid: int) -> dict[str, str]:
     """/proc/PID/status by name."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return {}
     return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
 

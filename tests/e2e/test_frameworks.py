@@ -1,7 +1,5 @@
 """The example frameworks as processes, on three servers and three agents with access control."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

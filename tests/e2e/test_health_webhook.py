@@ -1,7 +1,5 @@
 """The health webhook with real servers: an undelivered event outlives its leader, and secrets stay out of sight."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Dynamic host volumes on real agents: created with the CLI, written by jobs and reused by later ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

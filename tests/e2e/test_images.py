@@ -1,7 +1,5 @@
 """Images without a registry: a real cluster whose nodes each have their own Docker daemon."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

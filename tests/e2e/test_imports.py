@@ -1,7 +1,5 @@
 """Imported files run: a server, two agents and a Docker daemon in a network namespace of their own."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A cluster created by `cluster init` and `cluster join`, as separate processes on loopback addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The example package from docs/reference/drivers.md, installed alongside a real agent."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

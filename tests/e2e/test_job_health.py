@@ -3,8 +3,6 @@
 All cases are submitted to one cluster together. The second client is killed as soon as its jobs run.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

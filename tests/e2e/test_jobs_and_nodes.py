@@ -3,8 +3,6 @@
 All tests share one server and three clients with short heartbeats. The last tests remove nodes.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

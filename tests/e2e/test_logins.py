@@ -1,7 +1,5 @@
 """Users log in at a real OIDC provider and get a token from any server."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

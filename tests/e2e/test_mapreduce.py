@@ -1,7 +1,5 @@
 """`nomadpy mapreduce` on one server and three agents with access control; the last test takes a node away."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`nomadpy migrate-from` between two clusters with separate tokens and CAs, and from recordings of Nomad."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Three members of a database keep their names and their data, whatever happens to their nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

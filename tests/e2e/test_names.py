@@ -1,7 +1,5 @@
 """Service name resolution in bridge mode: with different resolvers, without an agent, and after a stop."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ The agents, Docker and these tests share a private network namespace, so the hos
 Connections come from a second namespace, which acts as a neighboring machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

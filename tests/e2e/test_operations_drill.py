@@ -5,8 +5,6 @@ a permanent quorum loss recover with peers.json. Three older servers are upgrade
 rejected. Writers run throughout, and no acknowledged write may be lost.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

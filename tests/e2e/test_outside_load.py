@@ -3,8 +3,6 @@
 Each host is a memory cgroup, and lxcfs gives its agent the /proc/meminfo of that cgroup, as in a system container.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Three real servers: followers plan a queue of jobs, and one of them is killed during a pass."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The service proxy on real agents keeps serving while agents and instances restart."""
 
-from __future__ import annotations
-
 import functools
 import os
 import signal

@@ -3,8 +3,6 @@
 Two agents share a machine and its bridge, in a private network namespace.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

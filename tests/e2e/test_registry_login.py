@@ -1,7 +1,5 @@
 """A private registry whose password is in a variable: a real cluster, daemon and registry."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

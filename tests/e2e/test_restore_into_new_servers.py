@@ -1,7 +1,5 @@
 """All servers and their disks are lost. New servers restore the snapshot, and tasks keep running."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

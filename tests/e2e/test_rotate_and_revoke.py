@@ -1,7 +1,5 @@
 """CA rotation and revocation on a cluster made by `cluster init`, with real processes and TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -92,7 +90,7 @@ class Cluster:
         """The HTTP status of a GET, or 0 without a response."""
         try:
             return self.api(name, **access).send("GET", path).status
-        except (ApiError, OSError):
+        except ApiError, OSError:
             return 0
 
     def wait(self, condition, what):

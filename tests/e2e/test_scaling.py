@@ -1,7 +1,5 @@
 """Autoscaling real services by CPU or memory usage, and from zero on the first request."""
 
-from __future__ import annotations
-
 import time
 import urllib.error
 import urllib.request

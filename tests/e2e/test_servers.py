@@ -3,8 +3,6 @@
 The tests run in order and share one cluster, which each leaves healthy.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import itertools
 import subprocess

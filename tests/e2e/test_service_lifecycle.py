@@ -1,7 +1,5 @@
 """A service under 200 requests per second during updates, scaling, drains and crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

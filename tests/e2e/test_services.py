@@ -3,8 +3,6 @@
 All tests share one server and two clients with short heartbeats. The last tests stop clients and the server.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The jobs of docs/spark with a real Spark, which `./run test-long` installs; and the scaler's rule without one."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import runpy

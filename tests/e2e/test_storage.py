@@ -1,7 +1,5 @@
 """Host volumes and migrating ephemeral disks, on a real cluster over mutual TLS."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

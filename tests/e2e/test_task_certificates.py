@@ -3,8 +3,6 @@
 Certificates last 12 seconds in this cluster, so every test also exercises renewal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Tasks of all drivers survive what happens to their host, and nothing is left of them at the end."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

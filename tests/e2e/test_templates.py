@@ -3,8 +3,6 @@
 The tasks are plain processes. Debouncing is off, so each change appears immediately.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

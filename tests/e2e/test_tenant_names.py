@@ -1,7 +1,5 @@
 """Cluster DNS for bridge tasks on a real node: restricted by their permissions, and available right after a reboot."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Two regions of real processes, with TLS and access control, and a link between them that is cut and healed."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

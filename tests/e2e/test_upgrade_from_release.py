@@ -1,7 +1,5 @@
 """Agents that replace those of the first release migrate its data, and restart no task."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

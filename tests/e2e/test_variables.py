@@ -1,7 +1,5 @@
 """Variables on three real servers with a key-encryption key file: leader failover, encryption at rest and a lost key."""
 
-from __future__ import annotations
-
 import base64
 import os
 import subprocess
@@ -118,5 +116,5 @@ def test_a_server_that_lost_the_file_does_not_start(cluster: LocalCluster) -> No
 def _reads(get: object, path: str) -> object:
     try:
         return get(path)["Items"]  # type: ignore[operator]
-    except (ApiError, TypeError):
+    except ApiError, TypeError:
         return None

@@ -1,7 +1,5 @@
 """A private network and disk, so that a test's faults affect nothing else on the machine."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The files written for cgroup v1 and v2 and, as root, their enforcement by the kernel."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

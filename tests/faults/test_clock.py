@@ -1,7 +1,5 @@
 """Per-process clock jumps and drift that leave the system clock unchanged."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

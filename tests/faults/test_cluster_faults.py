@@ -1,7 +1,5 @@
 """Nodes of a real cluster inject faults on request and recover automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A fault process's effects on packets, disk, memory and CPU, and their cleanup."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The faulty disk: durability against a model (with and without FUSE), errors, delays, fake fsyncs, a full disk and cleanup."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

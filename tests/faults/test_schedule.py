@@ -1,7 +1,5 @@
 """Parsing fault schedules."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

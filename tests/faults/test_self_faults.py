@@ -1,7 +1,5 @@
 """Which faults a node allows, how they are written, and how a server lists them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

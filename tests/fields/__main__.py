@@ -1,7 +1,5 @@
 """`python -m tests.fields [PREFIX...]`: check that each `mutation` or `agent` test fails when its field is ignored."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

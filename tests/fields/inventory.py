@@ -1,7 +1,5 @@
 """List the fields that users can write, from the schemas that the parsers use."""
 
-from __future__ import annotations
-
 import functools
 import typing
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Build a small valid job that sets a given field."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Read `effects.tsv`, which names a test of each field's effect."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 from typing import NamedTuple

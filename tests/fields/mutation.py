@@ -1,7 +1,5 @@
 """Run a test as if the program parsed and validated a field, and then never used it."""
 
-from __future__ import annotations
-
 import functools
 import os
 import re

@@ -1,7 +1,5 @@
 """Start a real agent with some settings, and ask its scheduler what fits."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

@@ -1,7 +1,5 @@
 """Policies, tokens, roles and one-time tokens in the state."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.fsm.commands import (

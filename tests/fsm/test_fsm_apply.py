@@ -1,7 +1,5 @@
 """The state machine's Raft interface: retries, rejections, bugs and snapshots."""
 
-from __future__ import annotations
-
 import logging
 import zlib
 from typing import Any

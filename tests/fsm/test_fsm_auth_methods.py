@@ -1,7 +1,5 @@
 """Auth methods and binding rules in the state."""
 
-from __future__ import annotations
-
 from nomadpy.fsm.commands import (
     ACLAuthMethodDelete,
     ACLAuthMethodUpsert,

@@ -1,7 +1,5 @@
 """Entries that are applied where they were encoded are not decoded again, and lead to the same state."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm import commands

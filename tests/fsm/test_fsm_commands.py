@@ -1,7 +1,5 @@
 """Old log entries always decode, and a corrupt entry returns an error instead of raising."""
 
-from __future__ import annotations
-
 import typing
 
 import msgspec

@@ -1,7 +1,5 @@
 """Deployments: status, health, promotion, stability."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

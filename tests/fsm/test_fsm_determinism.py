@@ -1,7 +1,5 @@
 """The same log gives the same state whatever Python's hash seed is: nothing depends on the order of a set."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

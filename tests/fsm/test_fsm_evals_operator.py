@@ -1,7 +1,5 @@
 """Evaluations and cluster-wide state."""
 
-from __future__ import annotations
-
 from nomadpy.fsm.commands import (
     AutopilotConfigSet,
     ClusterMetadataSet,

@@ -1,7 +1,5 @@
 """Log formats: each command has one, the format never decreases, and an unreadable entry stops the server."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

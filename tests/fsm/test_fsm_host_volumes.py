@@ -1,7 +1,5 @@
 """Host volumes in the state: what is stored, how a volume follows its node, and which claims placements make."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

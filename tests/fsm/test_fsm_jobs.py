@@ -1,7 +1,5 @@
 """Jobs: versions, indexes, statuses, summaries, tags, sources and scaling."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Admission by join token, and protection against replacing the node CA by accident."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -1,7 +1,5 @@
 """Creating, updating and deleting namespaces, and tracking their resource usage."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.fsm.commands import (

@@ -1,7 +1,5 @@
 """Nodes and node pools."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Packed plans round-trip exactly, and inconsistent columns leave the state unchanged."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

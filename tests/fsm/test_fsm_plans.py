@@ -1,7 +1,5 @@
 """Plans and client allocation updates."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -3,8 +3,6 @@
 Few names are used, so that commands touch the same rows. A model counts garbage-collected rows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The state machine enforces quotas, even under concurrent writes."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

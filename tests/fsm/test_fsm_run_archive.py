@@ -1,7 +1,5 @@
 """The archive changes where results are stored, and nothing that a reader can see."""
 
-from __future__ import annotations
-
 import random
 import zlib
 

@@ -1,7 +1,5 @@
 """Service registrations are written by client reports and removed with their owner."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.fsm.commands import (

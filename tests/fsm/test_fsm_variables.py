@@ -1,7 +1,5 @@
 """Variables: check-and-set, locks, and re-encryption when keys are retired."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 The file name keeps `./run test` from collecting them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A QEMU guest with no route out. Its SSH, API and HTTPS ports are forwarded to this machine's loopback address."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Job files for the guest. Each group has one shell task, and is named after its driver unless stated otherwise."""
 
-from __future__ import annotations
-
 import json
 
 DRIVERS = ("docker", "exec", "raw_exec")

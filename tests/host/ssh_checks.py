@@ -3,8 +3,6 @@
 The CLI runs on this machine, from the wheel that image.sh built.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

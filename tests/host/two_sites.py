@@ -5,8 +5,6 @@ for the drill's database and for a quorum of two, so the first application is on
 is Redis with Sentinel, and the second host is a client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Aurora's files are read, within limits, and never executed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Imported files follow Compose and Swarm semantics."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Invariants of all formats: the report is complete, encoding is irrelevant, strings are preserved, and bad input is an error."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

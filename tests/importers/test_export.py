@@ -1,7 +1,5 @@
 """Exported jobs round-trip through import, and the report lists what is lost."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Multiple host ports for one container port, in each format that supports them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Settings of Kubernetes, Marathon, Chronos and ECS that a run of the samples does not show."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -4,8 +4,6 @@ Each attack opens its own socket to a real TLS listener on loopback, and must ne
 handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -159,7 +157,7 @@ async def send_tls(port: int, context: ssl.SSLContext, data: bytes) -> bytes:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
         writer.write(data)
         return await reader.read()
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return b""
     finally:
         if writer is not None:

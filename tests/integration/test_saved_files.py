@@ -1,7 +1,5 @@
 """Operator files saved by Windows editors and spreadsheets."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The kit's command line: error messages and output files."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """File corruption by nemeses, its handling at server startup, and detection of power cuts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Real servers on full and failing disks, and complete runs with known verdicts."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The kit's private Docker daemon: kills, pauses, removed containers and cleanup."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """The kit's schedules, grudges, fault injection, fixtures and history files."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from pathlib import Path

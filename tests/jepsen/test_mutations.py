@@ -4,8 +4,6 @@ Register and disk mutations are in test_runs.py and test_disk_runs.py. `run.py t
 for longer.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Reports and their index, and the web server that shows them."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -4,8 +4,6 @@ The kit has its own process and temporary directory, so that leftovers are visib
 is interrupted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

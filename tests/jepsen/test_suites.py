@@ -1,7 +1,5 @@
 """Suites of runs: every plan can be run, and each deliberate fault has its checker."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

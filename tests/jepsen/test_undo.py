@@ -1,7 +1,5 @@
 """Cleanup after a killed kit touches only the kit's resources."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

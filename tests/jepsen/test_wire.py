@@ -1,7 +1,5 @@
 """The wire's packet transformations and, as root, real traffic between hosts."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

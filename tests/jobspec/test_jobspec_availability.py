@@ -1,7 +1,5 @@
 """The group availability block: parsing, validation, warnings, and omission when unset."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """depends_on and queues in HCL and JSON: parsing, validation and cycle detection."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

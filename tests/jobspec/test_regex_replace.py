@@ -1,7 +1,5 @@
 """Replacing in job files and templates, where RE2's Python binding and Go's regexp differ."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.hcl.functions.text import _regex_replace

@@ -1,7 +1,5 @@
 """Checking a template's text without rendering it."""
 
-from __future__ import annotations
-
 from nomadpy.jobspec.template.check import check_template
 
 

@@ -1,7 +1,5 @@
 """Splits, frames, keys, sorting and programs, on local files."""
 
-from __future__ import annotations
-
 import ast
 import bz2
 import gzip

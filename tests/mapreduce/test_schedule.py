@@ -1,7 +1,5 @@
 """The schedule in isolation, and in seeded simulations whose workers fail, hang and die."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

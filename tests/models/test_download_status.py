@@ -1,7 +1,5 @@
 """A deployment's deadline is paused while an allocation downloads its image or artifacts."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState

@@ -1,7 +1,5 @@
 """Logged calls contain no credentials."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

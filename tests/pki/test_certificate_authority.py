@@ -1,7 +1,5 @@
 """The CA, the certificates it issues, and the files of `tls ca create` and `tls cert create`."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

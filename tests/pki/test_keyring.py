@@ -1,7 +1,5 @@
 """The keyring decrypts only with the right key, namespace and path, and never exposes secrets."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """PEM files that editors have altered are read like clean ones."""
 
-from __future__ import annotations
-
 import random
 import ssl
 import textwrap

@@ -1,7 +1,5 @@
 """Real handshakes with TLS files from other tools, and certificate renewal while serving."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from datetime import timedelta

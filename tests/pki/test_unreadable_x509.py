@@ -1,7 +1,5 @@
 """Certificates and CSRs for which `cryptography` raises something other than ValueError."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Workload identities and root keys: Nomad's claims and key set, using our keys."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Membership across log truncation and compaction."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -56,7 +56,7 @@ class ChangesMembersConcurrently(RaftCore):
 def is_caught(seed, core_class):
     try:
         play(seed, core_class)
-    except (AssertionError, SafetyError):
+    except AssertionError, SafetyError:
         return True
     return False
 

@@ -1,7 +1,5 @@
 """RaftNode's guarantees and errors, on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

@@ -1,7 +1,5 @@
 """Three RaftNodes on the real loop: mutual TLS over loopback, real files, threads for the disk."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Learners, removed servers, empty entries, and quorum recovery with peers.json."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """The adapter is pinned to one exact PySyncObj source."""
 
-from __future__ import annotations
-
 import inspect
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The simulator's event loop, network and disk, which every simulation relies on."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

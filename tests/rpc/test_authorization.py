@@ -1,7 +1,5 @@
 """Required capabilities, their scope, and their enforcement on the server that handles the call."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any

@@ -1,7 +1,5 @@
 """A connection over an in-memory stream, on virtual time: calls, streams, keepalive, limits and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable

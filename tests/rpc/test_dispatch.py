@@ -1,7 +1,5 @@
 """Dispatch: roles, decoding, errors, and calls that stay in the process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

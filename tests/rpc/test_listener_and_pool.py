@@ -1,7 +1,5 @@
 """Protocol selection by first byte, and how outgoing connections are shared, lost and redialed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

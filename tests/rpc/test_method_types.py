@@ -1,7 +1,5 @@
 """RPC method types: a wrong request, reply or handler fails type checking."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

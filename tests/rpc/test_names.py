@@ -1,7 +1,5 @@
 """Dialing by name: multiple addresses, invalid names and unresponsive DNS servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The real network on loopback: with TLS, without it, and its streams under load."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Only one process can use a data directory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The garbage collector scans new objects, and only occasionally the whole heap."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

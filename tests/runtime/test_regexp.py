@@ -1,7 +1,5 @@
 """Regular expressions: Go's syntax and messages, linear time."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

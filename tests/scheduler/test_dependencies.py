@@ -1,7 +1,5 @@
 """Job and group dependencies: when they block, unblock and fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Progressive filling: nothing is granted twice, nothing that fits is left over, and shares follow weights."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """all_at_once: a job is placed completely or not at all."""
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st

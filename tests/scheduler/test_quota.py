@@ -1,7 +1,5 @@
 """Scheduling under quotas: accounting, blocking, and never producing a plan that would be rejected."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

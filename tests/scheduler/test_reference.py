@@ -1,7 +1,5 @@
 """After any history, the scheduler picks the same nodes as the slow reference implementation."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

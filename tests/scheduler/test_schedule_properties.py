@@ -1,7 +1,5 @@
 """Scheduler invariants for any cluster and job."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """CA rotation in a simulated cluster with real certificates."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """TTL checks and name claims while leaders crash and are cut off."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -63,7 +61,7 @@ class Application:
         server = self._random.choice(self._servers()).server
         try:
             await server.call(method, CatalogWrite(node="n0", **fields), timeout_s=5.0)
-        except (NomadError, TimeoutError):
+        except NomadError, TimeoutError:
             return False
         return True
 

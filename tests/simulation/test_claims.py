@@ -1,7 +1,5 @@
 """Concurrent claims on host ports and subnets under faults. Replay a seed with `./run sim --claims --subnets --seeds SEED --log debug`."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.network.policy import VirtualAddress

@@ -4,8 +4,6 @@ tests/support/selection.py chooses the seeds. Replay a failure with `./run sim -
 seed to FAILED once it is fixed.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 Each reader must see every change exactly once, in the order that the servers applied them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
@@ -50,7 +48,7 @@ class Reader:
                 try:
                     async with asyncio.timeout(self._random.uniform(0.5, 8.0)):
                         await self._read(server)
-                except (NomadError, TimeoutError):
+                except NomadError, TimeoutError:
                     await asyncio.sleep(0.05)
         finally:
             await self._pool.close()

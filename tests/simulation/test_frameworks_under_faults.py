@@ -4,8 +4,6 @@ Replay a failure with `./run sim --frameworks --seconds 20 --seeds SEED --log de
 is fixed.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.scheduler import service_scheduler

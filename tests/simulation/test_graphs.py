@@ -3,8 +3,6 @@
 A failure names its seed; replay it with `./run sim --graphs --seeds SEED --log debug`, and add it to FAILED when it is fixed.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import multiprocessing
 import os

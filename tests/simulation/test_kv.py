@@ -1,7 +1,5 @@
 """KV transactions and locks under faults. Replay a seed with `./run sim --kv --seeds SEED --log debug`."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Jobs in several regions: their copies, the order of their deployments, and failover."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

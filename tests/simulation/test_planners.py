@@ -1,7 +1,5 @@
 """Followers plan for a crowded cluster under faults. Replay a seed with `./run sim --seeds SEED --crowded --planners`."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.runtime.metrics import Registry

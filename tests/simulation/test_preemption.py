@@ -4,8 +4,6 @@ tests/support/selection.py chooses the seeds. Replay a failure with `./run sim -
 add its seed to FAILED once it is fixed.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import functools
 import multiprocessing

@@ -5,8 +5,6 @@ tests/support/selection.py chooses the seeds. Replay a failure with
 and add its seed to FAILED once it is fixed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

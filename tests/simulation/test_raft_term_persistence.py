@@ -5,8 +5,6 @@ up to date in the old high term, with a cut link to the new leader; the new lead
 at 0 again, the third server's old log looks newer than the new writes, it wins an election and they are gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

@@ -1,7 +1,5 @@
 """Federated regions: joining, forwarding, what another region may not do, and replication."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """After a restore, nodes report again what has happened since the snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

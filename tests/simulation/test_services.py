@@ -1,7 +1,5 @@
 """Services of a real agent that is partitioned and returns while its task keeps running."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.calls import JobWrite

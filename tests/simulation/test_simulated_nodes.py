@@ -1,7 +1,5 @@
 """Simulated nodes for real servers: their shapes, and their lifecycle over mutual TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -1,7 +1,5 @@
 """Servers compare state checksums, and every server reports a single diverged row."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

@@ -1,7 +1,5 @@
 """Under leader crashes and partitions, acknowledged token creations and revocations apply on every server."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

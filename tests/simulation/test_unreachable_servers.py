@@ -1,7 +1,5 @@
 """Tasks of a real agent that reaches no server for an hour of virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

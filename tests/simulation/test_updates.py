@@ -4,8 +4,6 @@ tests/support/selection.py chooses the seeds. Replay one with `./run sim --seeds
 FAILED when it is fixed.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import functools
 import multiprocessing

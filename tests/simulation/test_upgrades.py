@@ -1,7 +1,5 @@
 """Servers of two versions in one cluster: the log format rises only when the upgrade is finalized, and never falls."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ As in `nomadpy var lock`, clients measure a lease from before they sent its requ
 sometimes too late, and sometimes disappear without releasing. Time is virtual.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any
@@ -85,7 +83,7 @@ class Holder:
         request = VariableApply(path="lock", op=op, **kwargs)
         try:
             reply: VariableReply = await server.server.call(variables.APPLY, request, timeout_s=5.0)
-        except (NomadError, TimeoutError):
+        except NomadError, TimeoutError:
             return None
         return reply
 

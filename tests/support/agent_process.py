@@ -1,7 +1,5 @@
 """Start, query and stop a `nomadpy agent` subprocess."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -71,7 +69,7 @@ class AgentProcess:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.http}{path}", timeout=5) as reply:
                 body = reply.read()
                 return json.loads(body) if "json" in reply.headers["Content-Type"] else body
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return None
 
     def put(self, path: str, body: Any, method: str = "PUT") -> Any:

@@ -4,8 +4,6 @@ The module is not named `docker`, because pytest puts this directory first on th
 SDK. There is no registry: the only image is imported from the host's busybox.
 """
 
-from __future__ import annotations
-
 import http.client
 import io
 import itertools
@@ -53,7 +51,7 @@ def responds(path: str) -> bool:
         connection = UnixHTTP(path, timeout=2.0)
         connection.request("GET", "/_ping")
         return connection.getresponse().status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

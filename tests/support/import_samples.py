@@ -1,7 +1,5 @@
 """Sample files with their expected behavior, and in-memory imports."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

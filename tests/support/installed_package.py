@@ -1,7 +1,5 @@
 """Install a package outside the checkout, and check that it runs a node and a job."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

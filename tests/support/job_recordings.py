@@ -1,7 +1,5 @@
 """Recorded exchanges of a real server, by scenario and name."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 from functools import cache

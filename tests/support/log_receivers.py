@@ -1,7 +1,5 @@
 """Log receivers on loopback. The OTLP one decodes with the official protobuf definitions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """ByteStreams and a Network inside one event loop, for tests on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

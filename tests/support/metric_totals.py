@@ -1,7 +1,5 @@
 """Read counters of a registry as a scraper does."""
 
-from __future__ import annotations
-
 from nomadpy.runtime.metrics import Registry
 
 

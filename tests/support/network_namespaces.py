@@ -1,7 +1,5 @@
 """Network namespaces for tests: a "host" of the test's own, so that this machine's interfaces and rules are left alone."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

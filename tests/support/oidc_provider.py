@@ -1,7 +1,5 @@
 """An Authlib OpenID provider on loopback that requires PKCE, with test users, clients and a simulated browser."""
 
-from __future__ import annotations
-
 import http.client
 import logging
 import threading

@@ -1,7 +1,5 @@
 """A private Podman service for tests, rootful or rootless, with the image `busybox:local`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Raft nodes on the simulator's network and disks, for tests that drive them one by one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator

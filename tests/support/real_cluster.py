@@ -4,8 +4,6 @@ nomadpy.demo runs the processes. This module adds job builders, waiting for stat
 their agent is dead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -161,7 +161,7 @@ def changed_paths(root=TESTS.parent):
             "rev-list", "-1", "--first-parent", f"--min-age={since_s}", "HEAD"
         )
         return git("diff", "--name-only", "--no-renames", base, "--").splitlines() if base else None
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
 
 

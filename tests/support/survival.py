@@ -4,8 +4,6 @@ The seed determines the order of jobs, changes and waits. The exact point of a k
 timing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """A node's task logs on a real disk, written by the supervisor's writer and read by the real service."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

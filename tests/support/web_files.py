@@ -1,7 +1,5 @@
 """A web server on this machine with files, redirects, errors and git repositories."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import subprocess

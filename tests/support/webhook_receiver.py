@@ -1,7 +1,5 @@
 """An HTTP server on loopback that records webhook requests, and returns 404 for every GET except /ping."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

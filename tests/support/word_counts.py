@@ -1,7 +1,5 @@
 """Word count input and node failures for the MapReduce and Spark tests."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from pathlib import Path

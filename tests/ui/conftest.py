@@ -4,8 +4,6 @@ They are not session-scoped, because the browser driver's event loop would preve
 starting their own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import tempfile

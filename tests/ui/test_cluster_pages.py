@@ -1,7 +1,5 @@
 """Operator tasks in the web UI: nodes, services, events, variables, ACLs and backups."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The web UI in Chromium, against an agent with ACLs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Building the manual's site, checking its links, and the web UI's links into it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The web UI's pure functions and generated files, without a browser."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

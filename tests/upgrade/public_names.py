@@ -3,8 +3,6 @@
 Run as a script, it adds the names of the importable `nomadpy` to promised.txt. Do so at each release.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import typing

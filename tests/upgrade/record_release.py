@@ -5,8 +5,6 @@ recorded/NAME.tar.xz, contains the data directory, a saved snapshot, CSI storage
 of the server with a row in every table. All of it, including the keys, is generated for the recording.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Every name of every release still exists, and every released log format has a recorded data directory."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

@@ -1,7 +1,5 @@
 """Every release's data directory and saved snapshot load without data loss."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """Checkouts, archives, and packages all report the commit that they came from."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

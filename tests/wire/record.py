@@ -7,8 +7,6 @@ Each scenario is a function that calls `call(name, method, path, ...)`; each cal
 comparison.py compares two such directories.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import pathlib
@@ -133,7 +131,7 @@ class Recorder:
                 reply = response.json()
                 if ready(reply):
                     return reply
-            except (requests.RequestException, ValueError):
+            except requests.RequestException, ValueError:
                 pass
             time.sleep(0.25)
         return reply

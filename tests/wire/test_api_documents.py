@@ -1,7 +1,5 @@
 """docs/openapi.json and docs/reference/api.md match the routes, the structs and real Nomad responses."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

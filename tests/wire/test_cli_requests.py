@@ -4,8 +4,6 @@
 JSON). `keep` saves parts of a response, which later rows reference in braces.
 """
 
-from __future__ import annotations
-
 import json
 import pathlib
 import time

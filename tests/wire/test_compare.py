@@ -1,7 +1,5 @@
 """The differences that the comparator must detect, and those that it allows."""
 
-from __future__ import annotations
-
 import copy
 import json
 import pathlib

@@ -3,8 +3,6 @@
 The agent runs only mock driver tasks, and gets no request that would make it connect to an address.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ One agent serves all scenarios, each in a fresh recording. MIN_MATCHING is the m
 hard difference (status, headers, missing fields, types or stable values).
 """
 
-from __future__ import annotations
-
 import json
 import pathlib
 from collections.abc import Iterator

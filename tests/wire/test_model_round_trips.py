@@ -1,7 +1,5 @@
 """Every typed recorded body round-trips through its model with the same keys, types and nulls."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import pathlib

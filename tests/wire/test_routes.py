@@ -1,7 +1,5 @@
 """Every route of Nomad's API is served, has its row in the access matrix, and is called by a test."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.api.routes import jobs

@@ -1,7 +1,5 @@
 """Write docs/openapi.json, and the table of routes in docs/reference/api.md: `./run apidocs`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

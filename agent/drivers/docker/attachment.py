@@ -3,8 +3,6 @@
 The container starts only once the session is connected. No output is lost, and a command whose user has left never runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -4,8 +4,6 @@ The daemon closes a command's stdin when the client shuts down its write side. a
 half-close, so this module runs TLS over a plain stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -3,8 +3,6 @@
 Servers reschedule those allocations, but the old containers still hold ports, memory and volumes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

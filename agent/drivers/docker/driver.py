@@ -1,7 +1,5 @@
 """The `docker` driver: runs each task in a container that survives agent and Docker daemon restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator
@@ -574,7 +572,7 @@ class DockerDriver:
                 await self.stop(
                     config.id, signal=config.kill_signal, timeout_s=config.kill_timeout_s
                 )
-            except (EngineUnreachableError, TimeoutError):
+            except EngineUnreachableError, TimeoutError:
                 log.info("waiting for docker", task=config.id)
                 await asyncio.sleep(RETRY_MOST_S)
             else:

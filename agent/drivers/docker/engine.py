@@ -4,8 +4,6 @@ Every call can be canceled, including those that last for the life of a containe
 thread. Also works with Podman's Docker-compatible socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -637,7 +635,7 @@ class DockerEngine:
             parts = urlsplit(self.endpoint if "://" in self.endpoint else f"tcp://{self.endpoint}")
             port = parts.port or _DEFAULT_PORTS[parts.scheme][tls]
             supported = parts.scheme in _DEFAULT_PORTS
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             supported = False
         if not supported:
             raise EngineUnreachableError(
@@ -763,7 +761,7 @@ def _parse_frame(stream: str, message: bytes) -> LogFrame:
     stamp, _, data = message.partition(b" ")
     try:
         return LogFrame(stream, parse_timestamp(stamp.decode("ascii")), data)
-    except (ValueError, UnicodeDecodeError):
+    except ValueError, UnicodeDecodeError:
         # Some log drivers omit the timestamp. 0 sorts first and never causes a line to be skipped.
         return LogFrame(stream, 0, message)
 
@@ -792,5 +790,5 @@ def _failure(message: dict[str, Any]) -> str:
 def _message(text: str) -> str:
     try:
         return str(json.loads(text)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return text.strip() or "no reason given"

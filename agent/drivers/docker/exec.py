@@ -1,7 +1,5 @@
 """Run a command in a container, with its input and output on one connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

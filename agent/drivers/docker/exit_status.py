@@ -1,7 +1,5 @@
 """Determine how a container exited, even if Docker stopped, restarted or was unreachable at the time."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Protocol
 

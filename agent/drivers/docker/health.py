@@ -1,7 +1,5 @@
 """Read an image's HEALTHCHECK result from Docker's container inspect output. Pure."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

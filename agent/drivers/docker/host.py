@@ -1,7 +1,5 @@
 """Read container details from the host that Docker does not report: cgroup, OOM kills and daemon shutdowns."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ Docker unpacks each image once per task, into a directory that no task can reach
 only when it is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -11,8 +11,6 @@ only a 200-byte program, and lives as long as the task's container.
 | privileges | CAP_SYS_ADMIN, which setns requires, and no network |
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

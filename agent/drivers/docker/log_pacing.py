@@ -3,8 +3,6 @@
 Docker sends each line separately, and waking up for one costs far more than handling it.
 """
 
-from __future__ import annotations
-
 PAUSE_S = 0.05
 _BUSY_BATCHES = 10
 _BUSY_WITHIN_NS = 200_000_000

@@ -5,8 +5,6 @@ behind the log files. When messages are replayed, bytes that were already writte
 killed safely between any two writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import os

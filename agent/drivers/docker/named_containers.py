@@ -1,7 +1,5 @@
 """Create and remove a task's containers, which an earlier attempt or agent process may have left under the same name."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Read a container's address and port mappings. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.agent.drivers.base import DriverNetwork

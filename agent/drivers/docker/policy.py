@@ -1,7 +1,5 @@
 """The operator's settings for the `docker` driver, and the options of its tasks."""
 
-from __future__ import annotations
-
 import posixpath
 
 import msgspec

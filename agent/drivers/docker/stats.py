@@ -1,7 +1,5 @@
 """Convert the daemon's statistics of a container to ResourceUsage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.nodes.stats import CpuStats, MemoryStats, ResourceUsage

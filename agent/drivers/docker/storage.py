@@ -1,7 +1,5 @@
 """Find where the daemon stores containers' files, and how much each container has written there."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any

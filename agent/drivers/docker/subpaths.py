@@ -1,7 +1,5 @@
 """Mount a part of a volume. Other tasks can write to the volume, so no symlink in it is followed."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import stat

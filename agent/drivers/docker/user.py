@@ -3,8 +3,6 @@
 The user may come from the image, and names are resolved with the image's /etc/passwd, not the host's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os
@@ -38,7 +36,7 @@ async def _id_in_image(engine: DockerEngine, container: str, name: str) -> str:
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
             file = archive.extractfile("passwd")
             text = file.read().decode(errors="replace") if file else ""
-    except (EngineError, tarfile.TarError, KeyError):
+    except EngineError, tarfile.TarError, KeyError:
         return ""
     entries = (line.split(":") for line in text.splitlines())
     return next((entry[2] for entry in entries if entry[0] == name and len(entry) > 2), "")

@@ -3,8 +3,6 @@
 Docker 20.10 writes a volume's `opts.json` without syncing it, and does not start if a power failure leaves that file empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 The copies last as long as the allocation. They may hold secrets, so they are outside the task's directory.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Compute a task's Linux capabilities from its job and the operator's allowlist."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec
@@ -52,7 +50,7 @@ def last_known() -> int:
     try:
         with open("/proc/sys/kernel/cap_last_cap", encoding="ascii") as file:
             return int(file.read())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return len(_ALL) - 1
 
 

@@ -4,8 +4,6 @@ Returns the cgroup directories that a task joins so that all its processes can b
 joins and kills them (drivers/supervisor/process.py), and cpu_control.py sets CPU limits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Build the config.json of an OCI bundle from a task's mounts, limits and privileges."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -4,8 +4,6 @@ Weights only compare between sibling cgroups, so every driver puts its tasks dir
 disagree on how to convert shares to cgroup v2 weights, so the agent writes the weight itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A lease is a file in the allocation's directory, out of its tasks' reach. It the
 exactly when the allocation's files are removed. The GID equals the UID.
 """
 
-from __future__ import annotations
-
 import contextlib
 import grp
 import os

@@ -14,8 +14,6 @@ overlayfs rejects, are bound instead, with everything that is not world-readable
 Everything here blocks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import posixpath

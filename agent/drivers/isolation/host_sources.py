@@ -1,7 +1,5 @@
 """Decide what a container can see when it mounts a host path. All functions block."""
 
-from __future__ import annotations
-
 import os
 
 from nomadpy.agent.alloc_dir.mount_stage import MountStage

@@ -1,7 +1,5 @@
 """Resolve a task's `user` to host IDs, and enforce `denied_host_uids` and `denied_host_gids`."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -3,8 +3,6 @@
 File formats are those of the kernel's admin-guide/cgroup-v2 and cgroup-v1/memory documents.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Find a working OCI runtime by running a test container."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

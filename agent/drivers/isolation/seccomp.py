@@ -5,8 +5,6 @@ guarded by a capability are allowed if the task has that capability. The remaini
 often by kernel exploits than by applications.
 """
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """The `java` driver: runs a JAR file or a class on the host's Java runtime, isolated like an `exec` task."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find the host's Java runtime, and describe it from its `release` file without starting a JVM. Everything here blocks."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@ That plugin lets every job run privileged containers and mount host paths. Here 
 same settings as for Docker.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.agent.drivers.docker.policy import AuthPolicy, DanglingPolicy, VolumesPolicy

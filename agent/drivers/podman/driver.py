@@ -3,8 +3,6 @@
 The code that talks to Podman is imported only on nodes that have a socket or a `podman` task.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

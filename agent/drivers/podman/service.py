@@ -1,7 +1,5 @@
 """Run containers on one Podman service, through its Docker-compatible API and the Docker driver's code."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """Translate Podman's options into the Docker driver's, and add those that Docker lacks to its request. Pure."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterator

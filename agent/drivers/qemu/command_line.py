@@ -1,7 +1,5 @@
 """Check a `qemu` task against the operator's allowlists, and build its arguments as Nomad does. Pure."""
 
-from __future__ import annotations
-
 import itertools
 import posixpath
 import re

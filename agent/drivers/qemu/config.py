@@ -1,7 +1,5 @@
 """The options of `qemu` tasks and of `plugin "qemu"`. The CLI imports this module, so keep its imports small."""
 
-from __future__ import annotations
-
 import msgspec
 
 

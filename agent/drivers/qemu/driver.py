@@ -1,7 +1,5 @@
 """The `qemu` driver: runs a virtual machine, with QEMU isolated like an `exec` task."""
 
-from __future__ import annotations
-
 import asyncio
 import glob
 import os

@@ -3,8 +3,6 @@
 Each request has its own connection, so canceling a request just closes a socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -98,7 +96,7 @@ class SupervisorClient:
             with open(path, encoding="utf-8") as file:
                 record: dict[str, Any] = json.load(file)
                 return record
-        except (FileNotFoundError, NotADirectoryError, ValueError):
+        except FileNotFoundError, NotADirectoryError, ValueError:
             return None
         except OSError as error:
             raise DriverError(

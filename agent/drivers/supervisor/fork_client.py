@@ -1,7 +1,5 @@
 """The agent's client for the fork server, which starts supervisors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -65,7 +63,7 @@ class ForkServer:
             try:
                 await loop.sock_sendall(self._connection, request)
                 response = await loop.sock_recv(self._connection, fork_server.MAX_MESSAGE)
-            except (BrokenPipeError, ConnectionResetError):
+            except BrokenPipeError, ConnectionResetError:
                 response = b""
         except BaseException:
             # A late response would be mistaken for the next request's.

@@ -5,8 +5,6 @@ supervisors share memory. FD is a socket to the agent; the server exits when the
 {directory, cgroups} and a response is {status, said}, matching the arguments and result of `main` in main.py.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -7,8 +7,6 @@ Each connection carries one request: a four-byte big-endian length followed by J
 `exec`. Responses use the same format.
 """
 
-from __future__ import annotations
-
 import array
 import fcntl
 import json

@@ -3,8 +3,6 @@
 Runs in the supervisor, or in the agent if the supervisor has died. Keep imports minimal.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal
@@ -70,7 +68,7 @@ def read_stat(pid: int) -> Stat | None:
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             return Stat(pid, file.read())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -323,7 +321,7 @@ def kill_family(leader: Identity, mark: str, cgroups: list[str], *, strayed: boo
         for pid in members:
             try:
                 os.kill(pid, signal.SIGKILL)
-            except (ProcessLookupError, PermissionError):
+            except ProcessLookupError, PermissionError:
                 continue
             hit.add(pid)
         time.sleep(0.002)  # noqa: TID251 - no event loop here; the killed need a moment to go
@@ -351,7 +349,7 @@ def oom_kills(cgroups: list[str]) -> int:
             try:
                 with open(f"{cgroup}/{name}", encoding="ascii") as file:
                     total += sum(int(v) for k, v in map(str.split, file) if k == "oom_kill")
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
     return total
 
@@ -409,7 +407,7 @@ def _would_miss(pid: int, number: int) -> bool:
             int(facts[mask][0], 16) >> (number - 1) & 1 for mask in ("SigCgt", "SigIgn", "SigBlk")
         )
         numbers = facts["NSpid"]
-    except (OSError, KeyError, ValueError, IndexError):
+    except OSError, KeyError, ValueError, IndexError:
         return False
     return len(numbers) > 1 and numbers[-1] == "1" and not handled and not _is_in_sigwait(pid)
 

@@ -3,8 +3,6 @@
 Used by the supervisor and by drivers that follow a daemon's logs. Keep imports minimal.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

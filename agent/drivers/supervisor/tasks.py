@@ -4,8 +4,6 @@ The record is written before the program starts and again when it exits, so a re
 status or the process to look for.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time
@@ -135,7 +133,7 @@ class Task:
         try:
             with open(f"{self.bundle}/{PID_FILE}", encoding="ascii") as file:
                 pid = 0 if status else int(file.read())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pid = 0
         if not pid:
             reason = _last_error(f"{self.bundle}/{RUNTIME_LOG}")
@@ -248,7 +246,7 @@ def _last_error(path: str) -> str:
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             lines = [json.loads(line) for line in file if line.startswith("{")]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     messages = [
         str(line.get("msg", "")) for line in lines if line.get("level") in ("error", "fatal")

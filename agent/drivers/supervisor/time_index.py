@@ -5,8 +5,6 @@ of marks, two little-endian 64-bit integers each: an offset in the log file, and
 bytes from that offset on were written. Used by the supervisor, so keep imports minimal.
 """
 
-from __future__ import annotations
-
 import os
 
 DIRECTORY = "log-times"

@@ -1,7 +1,5 @@
 """Follow and rotate HAProxy's access log, and serve the servers' queries about it."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import threading

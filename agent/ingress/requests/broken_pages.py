@@ -4,8 +4,6 @@ A page is broken once its rejections since its last success are too many, and ha
 own past. Only pages that have worked are remembered, so a scan of missing paths takes no memory.
 """
 
-from __future__ import annotations
-
 import collections
 import enum
 import heapq

@@ -1,7 +1,5 @@
 """Read the access log's files in batches of whole lines. Blocking."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

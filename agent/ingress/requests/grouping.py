@@ -1,7 +1,5 @@
 """Reduce client addresses to short keys. Pure."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 

@@ -1,7 +1,5 @@
 """Keep a day of request summaries in bounded memory. Does no I/O."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Parse and sample the lines of the access log, whose format is in configuration.py. Pure."""
 
-from __future__ import annotations
-
 import collections
 import re
 import zlib

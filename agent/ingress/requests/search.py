@@ -1,7 +1,5 @@
 """Find the newest requests that match a filter in the access log's files. Blocking."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Sequence

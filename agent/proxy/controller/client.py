@@ -1,7 +1,5 @@
 """The agent's client for the proxy process: finds, starts and queries it, and replaces it if its code is outdated."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

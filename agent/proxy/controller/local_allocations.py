@@ -3,8 +3,6 @@
 The network hook registers an allocation before its first task starts, so its upstreams are listening by then.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

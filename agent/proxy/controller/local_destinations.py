@@ -1,7 +1,5 @@
 """Keep jobs from using the proxy to reach its host's loopback interface, a cloud metadata service, or what policy blocks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ The process keeps serving without the agent. So nothing is pushed until the serv
 agent stops the process on exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """Prepare allocation networks for proxy connections that carry the client's address."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.agent.overlay.host import OverlayError, find, run

@@ -1,7 +1,5 @@
 """Report the failures of the proxy process and of the DNS resolver behind it, and kill the process if it hangs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.agent.dependencies.base import Dependency, Reading

@@ -1,7 +1,5 @@
 """Watch a service table on the servers with blocking queries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Report the traffic of the proxy and ingress to the servers, for autoscaling and canary analysis."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn
 

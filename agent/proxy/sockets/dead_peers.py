@@ -4,8 +4,6 @@ Keepalives cover only idle connections, and the kernel retransmits for about 15 
 it also closes the connection of a live peer that is just not reading, which RFC 9293 section 3.8.6.1 forbids.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

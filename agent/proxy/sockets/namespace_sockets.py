@@ -1,7 +1,5 @@
 """Connect to a local instance from its client's address."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

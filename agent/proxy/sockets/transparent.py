@@ -1,7 +1,5 @@
 """Connect's transparent proxy: `NAME.virtual.consul` resolves to an address that the node's proxy intercepts, on any port."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import zlib

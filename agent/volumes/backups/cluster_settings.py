@@ -3,8 +3,6 @@
 The secrets stay in memory. A restarted agent fetches them again, and it needs the servers for a backup in any case.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ restic runs as root while tasks change the volume. A task could otherwise replac
 restic's system calls, and get the host's files into its backup.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

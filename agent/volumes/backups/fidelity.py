@@ -1,7 +1,5 @@
 """Find what restic may not restore exactly. confine.py imports this before each backup, so keep its imports minimal."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Keep the files that a restore replaces as a set-aside copy, and bring a copy's files back. Functions raise NomadError and OSError."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Back up volumes from a capture, which the backups of one service's volumes share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

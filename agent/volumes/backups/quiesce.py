@@ -3,8 +3,6 @@
 The job declares them, so permission to back up a volume is not permission to run commands in its tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterable

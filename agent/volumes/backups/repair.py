@@ -5,8 +5,6 @@ which only one decrypts the config, and restic tries only the first that it find
 config. Depending on its version, restic then refuses to initialize the repository, or adds a second key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping

@@ -4,8 +4,6 @@ A backup is restored into a staging directory inside the volume, so a failed dow
 the first deletion until the last rename is on disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

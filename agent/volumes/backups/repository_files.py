@@ -1,7 +1,5 @@
 """List and move a repository's files directly, which restic cannot do while it cannot open the repository."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

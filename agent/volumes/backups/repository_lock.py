@@ -1,7 +1,5 @@
 """Hold the leader's lock on a repository while creating or repairing it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

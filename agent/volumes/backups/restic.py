@@ -4,8 +4,6 @@ A snapshot's host name is a digest of the volume's name, so that restic finds it
 volume's ID, the reason for the backup, and whether it is a point-in-time copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -550,7 +548,7 @@ def _light_launcher() -> list[str]:
     command = [shutil.which("setpriv") or "setpriv", "--pdeathsig", "INT"]
     try:
         subprocess.run([*command, "true"], capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return []
     return command
 

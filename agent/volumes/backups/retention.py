@@ -1,7 +1,5 @@
 """Apply the cluster policy's hourly, daily and weekly retention to a volume's scheduled backups."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.agent.volumes.backups.errors import BackupError

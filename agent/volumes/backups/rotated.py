@@ -3,8 +3,6 @@
 New backups go to the current repository. The earlier ones are only restored from and expired.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from pathlib import Path

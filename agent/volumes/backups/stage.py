@@ -4,8 +4,6 @@ Without reflinks, a tree is a full copy. To save that space, files that have not
 them from the volume, and the agent then has this worker confirm that they are still the same.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

@@ -5,8 +5,6 @@ lock's PID, and removes the lock if that fails. After a reboot, that signal can 
 or another host has the same name, the lock may be in use, so that a prune would delete the data of a backup in progress.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Container
@@ -81,7 +79,7 @@ def process_exists(pid: int) -> bool:
     """Unlike psutil's check, this also finds a thread's ID, which receives signals too."""
     try:
         os.kill(pid, 0)
-    except (ProcessLookupError, OverflowError):
+    except ProcessLookupError, OverflowError:
         return False
     except PermissionError:
         pass

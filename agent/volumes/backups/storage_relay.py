@@ -3,8 +3,6 @@
 A server checks and signs each request, and the data goes directly to the bucket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -138,7 +136,7 @@ class StorageRelay:
             request = replace(request, node_id=node_id, secret_id=secret_id)
             try:
                 return await self._caller.call(method, request, timeout_s=CALL_TIMEOUT_S)
-            except (InvalidRequestError, NotFoundError, PermissionDeniedError):
+            except InvalidRequestError, NotFoundError, PermissionDeniedError:
                 raise
             except NomadError:
                 if loop.time() >= deadline_s:
@@ -189,7 +187,7 @@ class StorageRelay:
             if not hmac.compare_digest(password, self._secret.encode()):
                 return None
             return msgspec.msgpack.decode(bytes.fromhex(user.decode()), type=RepositoryRequest)
-        except (KeyError, ValueError, msgspec.DecodeError):
+        except KeyError, ValueError, msgspec.DecodeError:
             return None
 
     @contextlib.asynccontextmanager
@@ -208,7 +206,7 @@ class StorageRelay:
                     break
                 except aiohttp.ClientSSLError:
                     raise
-                except (aiohttp.ClientConnectorError, TimeoutError):
+                except aiohttp.ClientConnectorError, TimeoutError:
                     if loop.time() >= deadline_s:
                         raise
                 await asyncio.sleep(_RETRY_S)
@@ -255,7 +253,7 @@ class StorageRelay:
                 async for chunk in upstream.content.iter_any():
                     if request.method == "GET":
                         await response.write(chunk)
-            except (aiohttp.ClientError, OSError):
+            except aiohttp.ClientError, OSError:
                 # Ending the response normally would pass off a truncated object as complete.
                 if request.transport is not None:
                     request.transport.abort()

@@ -3,8 +3,6 @@
 Nothing is stored here. After an agent restart, the leader requests the same task again, and it starts over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

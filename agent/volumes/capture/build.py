@@ -1,7 +1,5 @@
 """Create a directory tree from a list of entries. Functions block, and raise OSError or CopyError."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

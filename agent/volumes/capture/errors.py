@@ -1,7 +1,5 @@
 """The error of captures and of the workers that use them."""
 
-from __future__ import annotations
-
 import errno
 from typing import Literal
 

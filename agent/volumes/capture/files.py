@@ -1,7 +1,5 @@
 """Copy file contents without filling holes or the disk. Functions block and raise OSError."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

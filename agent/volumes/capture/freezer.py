@@ -4,8 +4,6 @@ Usage: python -I -S freezer.py SETTINGS_JSON. It prints one line once everything
 or the agent's pipe becomes readable, when a lease expires, or at the limit. It then prints the outcome and the duration.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Compare a file with its copy in the page cache, which takes less than half the time of reading both."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What all captures on a node share: the staging directory, and the right to pause tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The agent's side of its connection to a worker process; see worker.py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

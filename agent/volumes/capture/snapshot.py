@@ -1,7 +1,5 @@
 """Capture volumes at one point in time. Everything blocks, and raises OSError or CopyError."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Container, Sequence

@@ -3,8 +3,6 @@
 Paths are resolved one component at a time and never through a symlink, and only regular files are opened.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import glob

@@ -3,8 +3,6 @@
 Scans and copies run in a process of their own, so that they cannot stall the agent and can be stopped at any time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -3,8 +3,6 @@
 A container keeps the directory that it mounted, even if the path then leads elsewhere. Everything blocks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

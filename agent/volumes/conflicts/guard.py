@@ -1,7 +1,5 @@
 """Keep an outdated volume from being used or copied until a person has chosen which data to keep."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

@@ -1,7 +1,5 @@
 """Hold a task back while one of its volumes has a conflict, and tell the guard which tasks use volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -4,8 +4,6 @@ The marks are on the same disk as the volumes, and go back in time with them. Th
 databases insist on an empty directory. Everything blocks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

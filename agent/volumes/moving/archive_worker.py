@@ -1,7 +1,5 @@
 """The worker that captures volumes at one moment, and reports each as a compressed tar archive."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """Find the containers and data that a Docker Compose project has on this host."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

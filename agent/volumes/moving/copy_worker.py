@@ -1,7 +1,5 @@
 """The worker that copies a directory or file that nothing writes to. It only reads the original."""
 
-from __future__ import annotations
-
 import os
 import stat
 import time

@@ -3,8 +3,6 @@
 Tasks control the volume's contents, so the scan is bounded and follows no symlink.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

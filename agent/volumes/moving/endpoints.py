@@ -1,7 +1,5 @@
 """Serve the RPCs for moving in and out, and load their code only when a node needs it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

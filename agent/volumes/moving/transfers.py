@@ -1,7 +1,5 @@
 """Copy Compose data into volumes, and export volumes. The work lasts only as long as its caller's stream."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

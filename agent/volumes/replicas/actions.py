@@ -1,7 +1,5 @@
 """The worker that turns a replica into a volume, or a volume into a replica. See ReplicaRequest for the actions."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

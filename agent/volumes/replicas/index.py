@@ -3,8 +3,6 @@
 Methods block, and raise OSError or CopyError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

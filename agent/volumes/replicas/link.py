@@ -1,7 +1,5 @@
 """Connect a worker's socket to an RPC stream, within the node's rate limit."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

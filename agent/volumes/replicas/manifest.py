@@ -1,7 +1,5 @@
 """A generation's list of entries. It is stored and sent like any file, under a version derived from its contents."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import stat

@@ -4,8 +4,6 @@ The receiver sends Hello. For each volume that has changed, the sender sends Beg
 Batch, rsync's own protocol, Outcome. It ends with Commit. Methods block, and raise OSError or CopyError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import zlib

@@ -1,7 +1,5 @@
 """The worker that receives a transfer into the store. It does not trust the sender."""
 
-from __future__ import annotations
-
 import contextlib
 import filecmp
 import os

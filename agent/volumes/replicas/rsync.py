@@ -4,8 +4,6 @@ rsync only moves contents. It reads descriptors that the sender has opened, and 
 it never sees a tenant's names, links or permissions. The receiver chooses its own options.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

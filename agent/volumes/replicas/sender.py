@@ -1,7 +1,5 @@
 """The worker that captures volumes and sends them to their replicas."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

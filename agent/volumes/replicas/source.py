@@ -1,7 +1,5 @@
 """Run the transfers that the leader requests of a volume's node. After an agent restart, they resume from what the target has."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -4,8 +4,6 @@ An object is the contents of one version of a file, and never changes. `objects/
 unfinished transfers. `history/` has separate copies for the kept generations, so that a promotion can give `objects/` away.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Serve the requests about the replicas that a node stores. Workers do everything that touches their files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hmac

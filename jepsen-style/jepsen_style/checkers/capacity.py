@@ -3,8 +3,6 @@
 Each index must also have exactly one state, and a later read must never return an older one.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Check that every job reaches its desired state after the faults, with no work pending."""
 
-from __future__ import annotations
-
 import collections
 
 import msgspec

@@ -1,7 +1,5 @@
 """Check that every deployment finishes on time, exactly once, and that a broken version never succeeds."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.faults.checkers.result import Result

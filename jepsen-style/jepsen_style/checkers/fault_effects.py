@@ -1,7 +1,5 @@
 """Check that every requested fault was injected and took effect."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Mapping, Sequence
 

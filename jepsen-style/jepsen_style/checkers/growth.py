@@ -4,8 +4,6 @@ The first third of a run warms up caches and pools, so the last third is compare
 the lower quartile, because a leak raises the floor while a burst of work or a term as leader does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from nomadpy.faults.checkers.result import Result

@@ -4,8 +4,6 @@ Each job has one worker, so its requests are ordered. A write with an unknown ou
 time. A finished job may be garbage collected KEPT_S after its registration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Check that client nodes hold no extra resources after all jobs are stopped and garbage collected."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.faults.checkers.result import Result

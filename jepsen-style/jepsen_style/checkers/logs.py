@@ -1,7 +1,5 @@
 """Check that node logs contain no internal errors or secrets."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 

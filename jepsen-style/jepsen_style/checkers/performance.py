@@ -1,7 +1,5 @@
 """Compute latency, throughput and write outages, and check liveness after the faults."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

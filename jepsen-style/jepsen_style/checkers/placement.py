@@ -7,8 +7,6 @@ Two overlaps are allowed: a node that was marked down keeps its tasks until it f
 grace period.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 from typing import Any

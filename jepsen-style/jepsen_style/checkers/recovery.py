@@ -1,7 +1,5 @@
 """Measure the write outage after each fault, and check that the cluster recovers after healing."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import statistics

@@ -3,8 +3,6 @@
 A paused process or a busy machine also stalls the event loop, so only CPU time affects the verdict.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Some jobs print numbered lines forever. Others print a fixed number of lines and
 phase reads each job's state from the servers and from the machine.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

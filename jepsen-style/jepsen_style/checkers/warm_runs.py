@@ -4,8 +4,6 @@ The evidence is what the callers were told, each server's final list of runs, an
 respond. A run may execute more than once, so every execution has its own response.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

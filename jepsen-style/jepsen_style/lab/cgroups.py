@@ -1,7 +1,5 @@
 """The cgroup that holds all of one host's processes, on cgroup v1 or v2."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import NamedTuple

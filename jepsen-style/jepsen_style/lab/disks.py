@@ -4,8 +4,6 @@ By default, hosts run the same Debian or Ubuntu release as this machine, so its 
 `suite` is the codename of another release of the same distribution.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

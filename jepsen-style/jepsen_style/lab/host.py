@@ -1,7 +1,5 @@
 """One lab host: systemd in its own namespaces and cgroup, on an ext4 disk image."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import itertools

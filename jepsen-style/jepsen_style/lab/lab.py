@@ -1,7 +1,5 @@
 """A set of hosts on one LAN, from their creation to their removal."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

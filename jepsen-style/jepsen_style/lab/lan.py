@@ -1,7 +1,5 @@
 """The lab's network: a bridge in a namespace that has no route to anywhere else."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

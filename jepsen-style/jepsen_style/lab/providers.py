@@ -3,8 +3,6 @@
 Public addresses are in 100.64.0.0/10, because Python counts the documentation ranges as private.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

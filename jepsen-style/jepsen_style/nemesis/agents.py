@@ -1,7 +1,5 @@
 """Kill, stop, pause, partition, drain or power off client nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

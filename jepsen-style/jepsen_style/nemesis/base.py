@@ -1,7 +1,5 @@
 """The nemesis base class and target selection."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Literal

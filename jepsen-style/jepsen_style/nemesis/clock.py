@@ -1,7 +1,5 @@
 """Make wall clocks jump, oscillate or drift. Monotonic clocks are unaffected."""
 
-from __future__ import annotations
-
 import math
 import threading
 from abc import abstractmethod

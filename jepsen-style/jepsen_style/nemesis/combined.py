@@ -1,7 +1,5 @@
 """Execute a schedule of sequential or overlapping faults, and revert each one even if others fail."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 

@@ -4,8 +4,6 @@ A server must either recover from its intact data, or exit with instructions. Th
 the Raft directory and rejoins the server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

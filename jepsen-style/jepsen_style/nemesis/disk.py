@@ -1,7 +1,5 @@
 """Disk faults: I/O errors, a full disk, slow syncs and ignored syncs. Servers that exit are restarted afterward."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from jepsen_style.cluster import OwnCluster

@@ -1,7 +1,5 @@
 """Disrupt the kit's private Docker daemon, its containers and its image."""
 
-from __future__ import annotations
-
 from jepsen_style.fixtures.docker import PrivateDaemon
 from jepsen_style.nemesis.base import Nemesis, NothingToStrikeError
 from nomadpy.runtime.entropy import Entropy

@@ -1,7 +1,5 @@
 """The procedures that protect the `stack` workload's data and maintain its hosts: replicas, backups, reboots and replacement."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

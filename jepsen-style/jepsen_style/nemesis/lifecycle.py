@@ -3,8 +3,6 @@
 Each operation follows the manual and then verifies its result on the nodes. If it fails, the run is invalid.
 """
 
-from __future__ import annotations
-
 import contextlib
 from abc import abstractmethod
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Add, remove and replace servers and transfer leadership under load."""
 
-from __future__ import annotations
-
 import json
 import threading
 from abc import abstractmethod

@@ -1,7 +1,5 @@
 """Delay, drop, reorder, duplicate, corrupt or throttle packets."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Literal

@@ -1,7 +1,5 @@
 """Run one procedure during another. Each must finish, or be rejected for a known reason and succeed when repeated."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Network partitions. As in Jepsen, a grudge defines which hosts drop each other's packets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from jepsen_style.cluster import OwnCluster

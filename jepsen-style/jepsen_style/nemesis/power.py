@@ -1,7 +1,5 @@
 """Simulate a power failure by killing the process and discarding everything that it has not synced."""
 
-from __future__ import annotations
-
 from jepsen_style.cluster import OwnCluster
 from jepsen_style.nemesis.base import Nemesis, Note, killable, targets
 from jepsen_style.nemesis.disk import SYNCS, disks

@@ -1,7 +1,5 @@
 """What an operator does to the `stack` workload, and the effect that each procedure must have."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Kill, pause or restart servers."""
 
-from __future__ import annotations
-
 import threading
 
 from jepsen_style.cluster import OwnCluster

@@ -1,7 +1,5 @@
 """All nemeses by name, in the form FAULT-TARGET."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Literal

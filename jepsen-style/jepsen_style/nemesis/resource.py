@@ -1,7 +1,5 @@
 """Starve nodes of CPU, memory or threads."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from abc import abstractmethod

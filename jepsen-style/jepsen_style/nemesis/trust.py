@@ -1,7 +1,5 @@
 """CA rotation and node revocation under load, following docs/how-to/certificates.md."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import ssl
@@ -68,7 +66,7 @@ def _serves_from(host: HostDaemon, ca: bytes) -> bool:
         pem = ssl.get_server_certificate((host.address, host.http_port), timeout=5.0)
         leaf = x509.load_pem_x509_certificate(pem.encode())
         leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(ca))
-    except (OSError, ValueError, InvalidSignature):
+    except OSError, ValueError, InvalidSignature:
         return False
     return True
 

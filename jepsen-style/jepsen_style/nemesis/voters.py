@@ -1,7 +1,5 @@
 """Raft membership operations from docs/how-to/operations.md: list, remove, transfer leadership, wipe and rejoin."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any
@@ -36,7 +34,7 @@ class Voters:
             client = self.cluster.client(name, CALL_S)
             try:
                 response = client.send(method, path, body, query=query)
-            except (NotDoneError, OutcomeUnknownError):
+            except NotDoneError, OutcomeUnknownError:
                 continue
             finally:
                 client.close()

@@ -1,7 +1,5 @@
 """Kill the processes of warm workers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Produce verdicts, results.json and the report from the files in a run directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -3,8 +3,6 @@
 Shared charts are in nomadpy/faults/reports/charts.py.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

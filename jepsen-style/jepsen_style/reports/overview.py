@@ -1,7 +1,5 @@
 """The top of a report: which guarantees held, and how many requests failed during each fault."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
 

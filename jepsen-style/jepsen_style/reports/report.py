@@ -1,7 +1,5 @@
 """Write a self-contained HTML report for each run, and an index of all runs. The charts are in charts.py."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime

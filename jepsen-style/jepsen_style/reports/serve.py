@@ -1,7 +1,5 @@
 """A read-only web server for run results, bound to loopback."""
 
-from __future__ import annotations
-
 import http.server
 import threading
 from http import HTTPStatus
@@ -94,7 +92,7 @@ class Store(http.server.ThreadingHTTPServer):
             if file.is_dir():
                 file = (file / "index.html").resolve()
             is_contained = file.is_relative_to(self._directory) and file.is_file()
-        except (OSError, RuntimeError, ValueError):
+        except OSError, RuntimeError, ValueError:
             return None
         return file if is_contained and file.suffix in KINDS else None
 

@@ -1,7 +1,5 @@
 """A workload that starts and stops allocations in the cluster network, and reads their addresses from the kernel."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network

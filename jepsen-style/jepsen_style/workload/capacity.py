@@ -1,7 +1,5 @@
 """Submit more work than fits, including conflicting ports, and read every allocation state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """A workload that moves a writer and its single-writer CSI volume between nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json
@@ -124,7 +122,7 @@ class CSI(OnAgents):
             volumes = json.loads((self._storage / "state.json").read_text())["volumes"]
             ((volume_id, volume),) = volumes.items()
             lines = (self._storage / volume_id / "log").read_text().split("\n")[:-1]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {"attached": [], "writers": []}
         writers = [line for line, _ in itertools.groupby(lines)]
         return {"attached": volume["attached"], "writers": writers[-50:]}

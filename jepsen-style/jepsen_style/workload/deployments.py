@@ -1,7 +1,5 @@
 """Roll out working and broken job versions, and watch their deployments."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Start and stop jobs, then purge and garbage collect everything. Whatever remains on the nodes has leaked."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Application workloads: record numbers in PostgreSQL, as the production drill does, while its host fails."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import subprocess

@@ -1,7 +1,5 @@
 """Shared code for workloads that run real tasks: job definitions and observations of the cluster."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from jepsen_style.checkers.placement import Look, Row

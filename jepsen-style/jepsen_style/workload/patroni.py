@@ -1,7 +1,5 @@
 """Run the ledger against the job that `nomadpy postgres create` deploys."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Register, update and purge jobs while observing which tasks actually run."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Restore a ledger's database to random times, and compare each copy with the rows that were committed by then."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """All workloads by name."""
 
-from __future__ import annotations
-
 from jepsen_style.workload.addresses import Addresses
 from jepsen_style.workload.capacity import Capacity
 from jepsen_style.workload.csi import CSI

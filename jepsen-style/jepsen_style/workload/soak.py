@@ -1,7 +1,5 @@
 """Register, update, scale and stop jobs of every type at a low rate for a long time."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import sys

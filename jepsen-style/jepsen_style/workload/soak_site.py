@@ -4,8 +4,6 @@ Its page is a template of a KV key, a built-in Vault secret and a Consul service
 network, under a network policy, and through every node's ingress.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import shutil

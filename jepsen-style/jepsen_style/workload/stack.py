@@ -1,7 +1,5 @@
 """Run the ledger against a stack that `nomadpy up` deploys: PostgreSQL on a host volume, and a website."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """A workload that makes real clients claim subnets of the cluster network again and again."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from jepsen_style.workload.on_agents import OnAgents

@@ -1,7 +1,5 @@
 """Run long-lived and finite tasks that print numbered lines while their agents fail."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Submit runs to warm workers with idempotency keys, and repeat each submission until it returns a result."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """The task of the `warm-runs` workload. It gives each execution a unique response, and appends that to $LEDGER first."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -3,8 +3,6 @@
 Consul keeps these in the local agent. Ours are in the replicated catalog, so they need a server and survive the agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -73,7 +71,7 @@ async def _leader_address(call: Call) -> str:
     try:
         async with asyncio.timeout(_LEADER_TIMEOUT_S):
             answer = await call.api.caller.call(LEADER, request)
-    except (NomadError, TimeoutError):
+    except NomadError, TimeoutError:
         return ""
     return msgspec.json.decode(answer.body, type=str)
 

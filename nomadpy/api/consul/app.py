@@ -1,7 +1,5 @@
 """The Consul API's route table, and the checks that every request passes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable

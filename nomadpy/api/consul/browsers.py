@@ -1,7 +1,5 @@
 """Keep web pages away from the Consul API, which accepts requests without a token on a well-known local port."""
 
-from __future__ import annotations
-
 import functools
 import socket
 from urllib.parse import urlsplit

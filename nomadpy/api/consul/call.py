@@ -1,7 +1,5 @@
 """A Consul API request as handlers see it, and the declaration of routes."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import Any, Literal, NamedTuple, TypeVar

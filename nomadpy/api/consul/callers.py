@@ -5,8 +5,6 @@ tasks to their namespace. This matters because the port has no TLS, so client ce
 never identifies a caller.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 from typing import NamedTuple

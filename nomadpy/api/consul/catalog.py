@@ -1,7 +1,5 @@
 """/v1/catalog/* and /v1/health/*, whose bodies the servers produce."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

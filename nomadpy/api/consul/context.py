@@ -1,7 +1,5 @@
 """The settings of a Consul API listener, and the context that its requests share."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Convert errors to the responses that Consul's clients recognize, and reject unsupported routes."""
 
-from __future__ import annotations
-
 from nomadpy.api.errors import refusal_reason, text_response
 from nomadpy.api.messages import Reply, Request
 from nomadpy.runtime.errors import NoLeaderError, NomadError, NotLeaderError

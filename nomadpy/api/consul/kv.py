@@ -1,7 +1,5 @@
 """/v1/kv/*: read, write, lock and delete keys."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote_to_bytes, urlencode
 

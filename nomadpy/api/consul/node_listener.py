@@ -4,8 +4,6 @@ Jobs look for Consul at 127.0.0.1, at the node's address and at Docker's gateway
 other hosts cannot connect to them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

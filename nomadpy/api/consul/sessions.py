@@ -1,7 +1,5 @@
 """/v1/session/*: the sessions that own KV locks."""
 
-from __future__ import annotations
-
 from nomadpy.api.bodies import SessionRequest
 from nomadpy.api.consul.call import Call, ConsulRoute, decode_struct
 from nomadpy.api.kv_requests import session_call

@@ -1,7 +1,5 @@
 """/v1/status/*: the Raft leader and peers. As in Consul, these need no token."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api.consul.call import Call, ConsulRoute

@@ -3,8 +3,6 @@
 Requests without a token use the task group's workload identity, which never leaves this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import math

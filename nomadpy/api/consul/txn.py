@@ -1,7 +1,5 @@
 """/v1/txn: KV operations that succeed or fail together. Catalog operations are rejected."""
 
-from __future__ import annotations
-
 from nomadpy.api.consul.call import Call, ConsulRoute
 from nomadpy.api.kv_requests import UnknownVerbError, operations_of
 from nomadpy.api.messages import Reply

@@ -5,8 +5,6 @@ aiohttp's protocol, which is created on first use and hands the connection back 
 both paths is enforced here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import socket

@@ -5,8 +5,6 @@ run holds almost none, but a new connection has not sent its request yet. So con
 up to a total for the listener, and the limit applies again to their other requests.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import re

@@ -4,8 +4,6 @@ Only complete requests with no connection-level headers are accepted. Anything e
 aiohttp. Both parsers must agree on what is accepted here, and a test compares them.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Serialize a Reply exactly as aiohttp would on a keep-alive connection. Pure, except for the Date header."""
 
-from __future__ import annotations
-
 import functools
 from email.utils import formatdate
 from http import HTTPStatus

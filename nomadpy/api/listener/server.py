@@ -1,7 +1,5 @@
 """The HTTP server: sockets, TLS, connection limits and slow clients."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -110,7 +108,9 @@ class ApiServer:
         loop = asyncio.get_running_loop()
         if listening.family == socket.AF_UNIX:
             # asyncio would unlink the path on close. A task's is /proc/self/fd/N, where N is another file by then.
-            return await loop.create_unix_server(self._protocol, sock=listening, cleanup_socket=False)
+            return await loop.create_unix_server(
+                self._protocol, sock=listening, cleanup_socket=False
+            )
         server = await loop.create_server(
             self._protocol, sock=listening, backlog=TrafficClass.CLIENTS.value
         )

@@ -1,7 +1,5 @@
 """Disconnect clients that stop reading, so that they do not hold memory or a connection slot."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import struct

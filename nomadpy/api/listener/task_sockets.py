@@ -4,8 +4,6 @@ Tasks authenticate with a token, such as their workload identity. Without ACLs, 
 everyone, or to no one if client certificates are required.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Convert offers and task statuses to Mesos' events, and frame them as RecordIO. Pure."""
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Collection
@@ -35,7 +33,7 @@ def core_mhz(offer: Offer) -> float:
     """Return how many MHz one of Mesos' `cpus` is on the offer's node."""
     try:
         mhz = int(offer.attributes["cpu.totalcompute"]) / int(offer.attributes["cpu.numcores"])
-    except (KeyError, ValueError, ZeroDivisionError):
+    except KeyError, ValueError, ZeroDivisionError:
         return _DEFAULT_CORE_MHZ
     return mhz if mhz > 0 else _DEFAULT_CORE_MHZ
 

@@ -3,8 +3,6 @@
 Tasks are strict, so that a setting is never dropped silently. Other messages ignore unknown fields, as Mesos does.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """POST /api/v1/scheduler: subscribe Mesos frameworks and route their calls."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import re

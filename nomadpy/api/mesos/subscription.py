@@ -4,8 +4,6 @@ Mesos accepts a call before it carries it out, and reports the result as an even
 fatal, so a call that fails during an election closes the stream instead, and the framework resubscribes and reconciles.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

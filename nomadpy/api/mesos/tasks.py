@@ -1,7 +1,5 @@
 """Convert a Mesos command task to a framework task. Pure."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

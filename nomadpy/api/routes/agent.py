@@ -1,7 +1,5 @@
 """/v1/agent/*: the local agent and its view of the cluster's members."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api.context import Api, Route

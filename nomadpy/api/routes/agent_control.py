@@ -1,7 +1,5 @@
 """/v1/agent/schedulers, /v1/agent/keyring/* and /v1/agent/reload: runtime changes to one agent."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api.context import Api, Route

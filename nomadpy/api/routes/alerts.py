@@ -1,7 +1,5 @@
 """/v1/alerts, with its channels and silences."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models.cluster.alerts import (

@@ -1,7 +1,5 @@
 """/v1/allocations and /v1/allocation/:id."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/client/*: requests about one client and its allocations. The Caller routes them to that client."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

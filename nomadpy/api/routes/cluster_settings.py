@@ -1,7 +1,5 @@
 """/v1/cluster/settings and /v1/grants."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models.cluster.settings import ClusterSettingsChange, SettingsWrite

@@ -1,7 +1,5 @@
 """/v1/volume/csi, /v1/volumes and /v1/plugins: CSI volumes, snapshots and plugins."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api.context import Api, Route

@@ -1,7 +1,5 @@
 """/v1/deployments and /v1/deployment/:id."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/evaluations and /v1/evaluation/:id."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api import bodies

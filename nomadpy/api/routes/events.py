@@ -1,7 +1,5 @@
 """/v1/event/stream: cluster events as JSON lines or server-sent events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

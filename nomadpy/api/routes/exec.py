@@ -5,8 +5,6 @@ finally {"exited": true, "result": {"exit_code": 0}}. Errors before the upgrade 
 with code 1011 for a 500 and 1008 otherwise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """/v1/agent/fault and /v1/faults: inject a temporary fault into an agent or a service."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/frameworks, /v1/framework/:id, /v1/framework-roles and /v1/executor: two-level scheduling."""
 
-from __future__ import annotations
-
 from typing import Any, get_type_hints
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """/v1/images and /v1/image/:image, where an image is `NAME@DIGEST`."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_bytes, body_of, go_int, write_options

@@ -1,7 +1,5 @@
 """/v1/agent/host, /v1/agent/doctor, /v1/agent/pprof/* and /debug/pprof/*: debug information about any agent."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT, text_response
 from nomadpy.api.messages import Reply, Request

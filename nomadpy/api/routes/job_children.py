@@ -1,7 +1,5 @@
 """Routes under /v1/job/:id/ that launch the children of parameterized and periodic jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

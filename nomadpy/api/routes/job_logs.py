@@ -3,8 +3,6 @@
 The job is a query parameter because /v1/job/shop/logs already means the job `shop/logs`.
 """
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """/v1/jobs/parse: convert an HCL job file to JSON."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import cache
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """/v1/sentinel/policies and /v1/sentinel/policy/:name."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models import calls

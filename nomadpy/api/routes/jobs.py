@@ -4,8 +4,6 @@ A job ID can contain `/`, so everything under /v1/job/ is one route, and the las
 unencoded slashes separate segments: `shop%2Fplan` is a job ID, and `shop/plan` is the plan operation on `shop`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 from urllib.parse import unquote

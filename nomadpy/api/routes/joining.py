@@ -1,7 +1,5 @@
 """/v1/cluster/: the cluster CA, join tokens and joining hosts."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import body_of, write_options

@@ -4,8 +4,6 @@ Bodies are Consul's. Keys are query parameters, because browsers and proxies rew
 `a/../b`. Every write is a transaction.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api.bodies import SessionRequest

@@ -1,7 +1,5 @@
 """/v1/agent/monitor/export: download an agent's log file."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from nomadpy.api.context import Api, StreamRoute

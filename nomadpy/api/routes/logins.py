@@ -1,7 +1,5 @@
 """/v1/acl/: auth methods, binding rules and logins. These routes return 400 if ACLs are disabled."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """/v1/agent/monitor: stream an agent's log until the caller disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

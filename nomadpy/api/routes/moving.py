@@ -1,7 +1,5 @@
 """/v1/client/compose-project and /v1/client/volumes: move data from Docker Compose into volumes, and out of them."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from nomadpy.api.context import AnyRoute, Api, Route, StreamRoute

@@ -1,7 +1,5 @@
 """/v1/namespaces, /v1/namespace and /v1/namespace/:name."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models import calls

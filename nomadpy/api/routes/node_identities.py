@@ -1,7 +1,5 @@
 """Routes for node identities and introduction tokens."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request

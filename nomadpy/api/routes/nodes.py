@@ -1,7 +1,5 @@
 """/v1/nodes, /v1/node/:id and /v1/node/pool(s)."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/openapi.json: the description of this version's API, from which clients can be generated."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.response import JSON, accepts_gzip

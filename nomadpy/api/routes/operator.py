@@ -1,7 +1,5 @@
 """/v1/operator/*: raft, autopilot, scheduler configuration, keyring, license."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

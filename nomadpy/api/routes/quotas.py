@@ -1,7 +1,5 @@
 """/v1/quotas, /v1/quota-usages, /v1/quota, /v1/quota/:name and /v1/quota/usage/:name."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models import calls

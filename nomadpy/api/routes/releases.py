@@ -1,7 +1,5 @@
 """/v1/releases and /v1/release/:id."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api.bodies import ReleaseJob, ReleaseRequest, ReleaseScaleRequest

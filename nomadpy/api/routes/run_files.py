@@ -1,7 +1,5 @@
 """Start a run from a form with input files, and download a run's outputs. Files are streamed in both directions."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from urllib.parse import quote

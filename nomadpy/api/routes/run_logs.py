@@ -3,8 +3,6 @@
 This is not part of /v1/run/:id/stdout, whose callers rely on getting a complete result or an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from aiohttp import web

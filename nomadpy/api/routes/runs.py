@@ -1,7 +1,5 @@
 """/v1/job/:id/runs and /v1/run/:id. Unlike Nomad's routes, these reject unknown fields and parameters."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import contextlib

@@ -1,7 +1,5 @@
 """/v1/simulate and /v1/rebalance, which Nomad does not have."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/search (ID prefixes) and /v1/search/fuzzy (name substrings)."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/services and /v1/service/:name: the service catalog."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.rpc_handlers import read, write

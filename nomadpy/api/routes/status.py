@@ -1,7 +1,5 @@
 """/v1/status/*, /v1/regions, /v1/system/*, /v1/metrics and the JWKS."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import text_response
 from nomadpy.api.messages import Reply, Request

@@ -1,7 +1,5 @@
 """/v1/usage, /v1/ingress/traffic and /v1/ingress/requests: what the clients have recorded."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import flags, query_options

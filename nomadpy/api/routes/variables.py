@@ -1,7 +1,5 @@
 """/v1/vars and /v1/var/:path: variables, check-and-set, locks."""
 
-from __future__ import annotations
-
 from nomadpy.api.bodies import VariableRequest
 from nomadpy.api.context import Api, Route
 from nomadpy.api.errors import TEXT

@@ -1,7 +1,5 @@
 """/v1/volumes and /v1/volume/host: dynamic host volumes and sticky volume claims."""
 
-from __future__ import annotations
-
 from nomadpy.api import bodies
 from nomadpy.api.context import Api, Handler, Route
 from nomadpy.api.errors import text_response

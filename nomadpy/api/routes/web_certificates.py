@@ -1,7 +1,5 @@
 """/v1/ingress/routes, /v1/ingress/certificates and /v1/ingress/certificate/:name."""
 
-from __future__ import annotations
-
 from nomadpy.api.context import Route
 from nomadpy.api.rpc_handlers import reader, upserter, writer
 from nomadpy.models.network.certificates import CertificateUpload, CertificateWrite

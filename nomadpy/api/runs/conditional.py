@@ -3,8 +3,6 @@
 A file's only validator is a strong entity tag, so the preconditions that compare dates do not apply.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Parse what a caller sets for a run, from JSON or from a form. Bad input raises InvalidRequestError or TooLargeError."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Self
 from urllib.parse import parse_qsl

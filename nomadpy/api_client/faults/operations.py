@@ -1,7 +1,5 @@
 """Start, inspect and stop faults in the client's namespace. Requests raise ApiError and CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

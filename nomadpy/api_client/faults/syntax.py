@@ -1,7 +1,5 @@
 """Parse a service fault as commands spell it. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.faults import SERVICE_KINDS, SPLIT, ServiceFaultSpec, parse_groups
 
 

@@ -1,7 +1,5 @@
 """Wait for a restarted allocation's health checks to pass."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.views import view, views
 from nomadpy.models.allocations.allocation import Allocation

@@ -1,7 +1,5 @@
 """Follow a rotation of the cluster's CA, and keep this machine's copy of the CA current. Functions raise CliError."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Sequence

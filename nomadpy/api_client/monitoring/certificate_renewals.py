@@ -1,7 +1,5 @@
 """Replace ingress certificates and their keys. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

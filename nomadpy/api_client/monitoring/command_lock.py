@@ -3,8 +3,6 @@
 The lock is a variable lock that a thread renews, so the servers release it soon after its holder is killed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import socket
@@ -36,7 +34,7 @@ def local_user() -> str:
     """Return USER@HOST. A CI container's user may have no name."""
     try:
         return f"{getpass.getuser()}@{socket.gethostname()}"
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return socket.gethostname()
 
 

@@ -1,7 +1,5 @@
 """Formats the reasons for placement failures."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped
@@ -66,7 +64,7 @@ def advice(
     groups = (explanation or {}).get("Groups") or []
     several = len(groups) > 1
     return [
-        f'{f"""group "{group["Name"]}": """ if several else ""}{text}'
+        f"{f'''group "{group["Name"]}": ''' if several else ''}{text}"
         for group in groups
         for text in group["Suggestions"] or []
     ]

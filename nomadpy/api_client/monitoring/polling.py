@@ -1,7 +1,5 @@
 """Wait for something that has no blocking query."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

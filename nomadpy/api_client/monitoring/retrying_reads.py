@@ -1,7 +1,5 @@
 """Retries reads through agent restarts and leader elections so that monitoring can continue."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reports failing tasks in API responses, with the same descriptions that the servers use for job health."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Find out whether the cluster network's tunnels pass traffic."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Read and resolve the conflicts of host volumes. Requests raise CliError."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from nomadpy.api_client.client import Client

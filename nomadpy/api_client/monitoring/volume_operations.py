@@ -1,7 +1,5 @@
 """Follow an operation on a host volume, and move all volumes off a node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """The grants of stacks. Every function raises CliError."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ignoring_status
 from nomadpy.api_client.views import views

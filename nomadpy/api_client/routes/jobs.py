@@ -1,7 +1,5 @@
 """The routes of jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """Read a document that may be missing. This module imports no models, so commands that use it start quickly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

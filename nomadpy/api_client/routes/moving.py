@@ -1,7 +1,5 @@
 """The routes that move data from Docker Compose into volumes, and out of them. Functions raise CliError."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 from collections.abc import Generator, Iterator, Sequence
@@ -96,7 +94,7 @@ def decode_events(chunks: Iterator[bytes], doing: str) -> Events:
         line, _, buffer = buffer.partition(b"\n")
         try:
             event = msgspec.json.decode(line, type=TransferEvent)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             # An error that occurs after the response has begun is appended as text.
             reason = line[:_MAX_LINE_BYTES].decode(errors="replace") or "the transfer ended early"
             raise CliError(one_line(f"Error {doing}: {reason}.")) from None

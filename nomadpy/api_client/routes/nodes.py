@@ -1,7 +1,5 @@
 """The routes of nodes."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view, views

@@ -1,7 +1,5 @@
 """Send several reads on one connection without waiting for each response (RFC 9112, section 9.3.2)."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

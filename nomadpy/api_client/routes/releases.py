@@ -1,7 +1,5 @@
 """The routes for the releases of stacks. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Read ingress requests and their figures. All raise CliError."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple

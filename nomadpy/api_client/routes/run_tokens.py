@@ -1,7 +1,5 @@
 """Create tokens that can only start, read, retry, cancel and delete one job's runs."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The routes of runs. Each function makes one attempt, and raises CliError."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Run a command in a task without a terminal."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import itertools

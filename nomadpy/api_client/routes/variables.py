@@ -1,7 +1,5 @@
 """The routes of variables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.api_client.client import Client

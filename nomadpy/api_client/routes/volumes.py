@@ -1,7 +1,5 @@
 """The routes of host volumes."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.views import view, views
 from nomadpy.models.nodes.host_volume import HostVolume, HostVolumeStub

@@ -1,7 +1,5 @@
 """Download a run's files and verify them. Their names come from a task, so none may lead outside the chosen directory."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Follow a run's stdout with blocking requests, each of which can be repeated without losing or repeating output."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Generator
 from functools import partial

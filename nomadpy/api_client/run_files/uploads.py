@@ -1,7 +1,5 @@
 """Find a run's input files on this machine, and encode them as a form without reading them into memory."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Parse and evaluate abort conditions, such as `errors > 5 % over 10s` or `p99 > 500ms`. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 

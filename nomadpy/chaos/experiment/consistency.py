@@ -1,7 +1,5 @@
 """Run a workload against a cluster alongside the probes, and check its history."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor

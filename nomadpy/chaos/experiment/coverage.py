@@ -3,8 +3,6 @@
 A fault's own count is no evidence: freezing an idle service freezes a task, and health checks send packets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Literal, get_args
 

@@ -1,7 +1,5 @@
 """Judge each fault, and explain the result in plain words where the evidence supports it. Pure."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator, Sequence

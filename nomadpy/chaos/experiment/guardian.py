@@ -5,8 +5,6 @@ keeps the pipe open. When the pipe closes, the guardian undoes all active faults
 timer, in case the CLI hangs. If the guardian is killed, the CLI undoes the faults instead (guardian_client.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

@@ -1,7 +1,5 @@
 """The CLI's side of the guardian: request faults, track their status, and undo them if the guardian is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Check the user's invariant: a shell command that must exit with 0, or a request that must succeed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Write to an application and read the writes back, with the user's own shell commands or HTTP requests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Parse and evaluate objectives, such as `recovery < 10s` or `kill=web: errors < 5%`. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

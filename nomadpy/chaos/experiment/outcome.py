@@ -1,7 +1,5 @@
 """The evidence that a run collects, and the criteria by which it is judged."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.chaos.experiment.objectives import Objective

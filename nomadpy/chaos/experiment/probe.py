@@ -4,8 +4,6 @@ Each request is sent on schedule and timed from that moment. A client that waite
 a slow service and hide its failures (coordinated omission).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The HTML report of a run, with results for each fault and charts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from html import escape
 

@@ -1,7 +1,5 @@
 """Run a chaos test: probe continuously, inject faults on schedule, and undo everything at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """A run's exit code and verdict, and their forms for programs: JSON and JUnit XML. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Compute each fault's effect on a service: failures, latency and recovery time. Pure."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The record of one attempt at a trial, and the symptoms that its calls alone reveal. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field

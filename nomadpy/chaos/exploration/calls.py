@@ -1,7 +1,5 @@
 """Work out which of the observed exchanges belong to a request. Pure."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 from collections import Counter

@@ -1,7 +1,5 @@
 """Draw a request's calls as a sequence diagram in plain text. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Run an exploration: record each request, try each failure, repeat the suspicious ones, and keep the preview usable."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@ A problem counts if it is still there at the end, so all attempts share one wait
 looks for the problems that a later request would hide.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Prepare an exploration from the options of `chaos`, and spell the command that replays a finding."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The preview as an exploration sees it: its allocations and addresses, and the ways to disturb and repair it."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Keep a relay in each allocation of a preview, and collect the exchanges that they report."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
@@ -128,7 +126,7 @@ class Relays:
                     self._drop(alloc_id)
                     break
                 self._handle(alloc_id, relay.service, _DECODER.decode(message))
-        except (OSError, CliError, msgspec.DecodeError):
+        except OSError, CliError, msgspec.DecodeError:
             self._drop(alloc_id)
         self.notify()
 

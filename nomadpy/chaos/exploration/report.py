@@ -1,7 +1,5 @@
 """Present an exploration: its verdict, and its findings and coverage as text, JSON, JUnit XML and HTML. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from html import escape
 from typing import Any

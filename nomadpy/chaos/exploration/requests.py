@@ -1,7 +1,5 @@
 """The user's requests, each of which an exploration sends many times with a new ID."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """What an exploration did, and the findings that follow from it. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Send requests through the relays: to record their calls, to fail one, and to see whether the application has recovered."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """The ways in which an exploration fails a call, which of them apply to it, and how -replay spells them. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

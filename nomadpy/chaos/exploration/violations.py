@@ -4,8 +4,6 @@ Damage stays in the data, so an invariant that has failed once keeps failing. Wh
 a line names a request's ID, a new fragment appears, or a count goes up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Hashable, Mapping
 from typing import Generic, TypeVar

@@ -1,7 +1,5 @@
 """The `agent` command, which parses flags and starts the daemon, and validation of its configuration."""
 
-from __future__ import annotations
-
 import sys
 
 from nomadpy.api_client.errors import CliError

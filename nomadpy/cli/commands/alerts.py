@@ -1,7 +1,5 @@
 """The `alerts` commands: current problems, notification channels and silences."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import shlex

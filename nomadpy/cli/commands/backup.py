@@ -1,7 +1,5 @@
 """The `backup` commands: one policy for the cluster's state, images, volumes and databases."""
 
-from __future__ import annotations
-
 import base64
 import os
 import tempfile

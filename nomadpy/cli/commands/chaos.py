@@ -1,7 +1,5 @@
 """The `chaos` command, which injects faults while probing a service and reports the impact of each one."""
 
-from __future__ import annotations
-
 from nomadpy.cli.commands.node.faults import FORMS
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, many, number, text

@@ -1,7 +1,5 @@
 """Cluster access for `chaos`: server discovery, fault permission checks, and workload clients."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import re

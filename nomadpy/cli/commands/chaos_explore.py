@@ -1,7 +1,5 @@
 """The steps of `chaos -explore` and `chaos -replay`: deploy a preview, explore it, and report."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

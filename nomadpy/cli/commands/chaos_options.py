@@ -1,7 +1,5 @@
 """Translate the flags of `chaos`. Functions raise UsageError."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Deploy the temporary preview that `chaos` tests, and remove it afterward."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The steps of `chaos`: find the application, plan, confirm, run and report."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """The `cluster set`, `cluster unset` and `cluster settings` commands."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The `completion` command, and the completion scripts and installer for bash, zsh, and fish."""
 
-from __future__ import annotations
-
 import os
 import pathlib
 from collections.abc import Callable

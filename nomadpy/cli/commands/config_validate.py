@@ -3,8 +3,6 @@
 Agent configuration files are validated together, the way the agent loads them. Other files are validated individually.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable

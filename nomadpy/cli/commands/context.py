@@ -1,7 +1,5 @@
 """The `context` commands, which save and select clusters by name."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """The `context admin` command, which turns root on any server into access to the cluster."""
 
-from __future__ import annotations
-
 from nomadpy.api_client import contexts
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.contexts import Context

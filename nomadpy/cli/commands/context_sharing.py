@@ -1,7 +1,5 @@
 """The `context share` and `context import` commands, which give a teammate or a CI pipeline a token of their own."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -144,7 +142,7 @@ def _decode(content: str) -> tuple[Context, KnownServers | None]:
     try:
         fields = json.loads(base64.b64decode(encoded, validate=True))
         shared = {name: fields[name] for name in _SHARED}
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise CliError(
             f"The input is not a complete context. Use the output of `nomadpy context share`, which starts with {_PREFIX}"
         ) from None

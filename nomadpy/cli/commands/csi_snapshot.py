@@ -1,7 +1,5 @@
 """The `volume snapshot` commands, which manage snapshots through a CSI plugin."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.csi_volume import (

@@ -1,7 +1,5 @@
 """The CSI side of the `volume` commands, including `volume deregister` and `volume detach`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

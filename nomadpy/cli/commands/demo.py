@@ -1,7 +1,5 @@
 """The `demo` command, which runs a demo cluster on this machine."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.unsupported import require_linux

@@ -1,7 +1,5 @@
 """The `deployment` commands, plus `job deployments` and `job promote`."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Formatting for node devices, task device assignments, and device statistics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`doctor`: check this host and its cluster, and print how to fix each problem."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -154,7 +152,7 @@ def _connectivity(settings: Settings, host: HostNetwork) -> list[Finding]:
     try:
         client = Client(settings, answer_s=REQUEST_TIMEOUT_S)
         return check_connectivity(host, lambda path: client.raw("GET", path))
-    except (CliError, json.JSONDecodeError):  # The cluster checks report this.
+    except CliError, json.JSONDecodeError:  # The cluster checks report this.
         return check_connectivity(host, None)
 
 

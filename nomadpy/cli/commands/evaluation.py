@@ -1,7 +1,5 @@
 """The `eval status`, `eval list`, and `eval delete` commands."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.placement import failures
 from nomadpy.api_client.settings import format_command

@@ -1,7 +1,5 @@
 """The `event stream` command, which prints one line per cluster event until interrupted."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

@@ -1,7 +1,5 @@
 """The `export` command, which converts jobs to a Compose file or Kubernetes manifests."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `framework` commands, which inspect and tear down frameworks and manage role weights and reservations."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

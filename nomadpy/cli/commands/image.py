@@ -1,7 +1,5 @@
 """The `image` commands."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.api_client.errors import CliError, UsageError

@@ -1,7 +1,5 @@
 """The `import` command, which converts another orchestrator's files to jobs and prints, writes, or runs them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

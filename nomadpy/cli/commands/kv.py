@@ -1,7 +1,5 @@
 """The `kv` commands. Flags and the export format follow the `consul kv` commands."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -240,7 +238,7 @@ def _set_operation(row: Any, prefix: str) -> Entry:
         raise ValueError('"flags" must be an unsigned 64-bit integer')
     try:
         base64.b64decode(value, validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError('"value" must be a base64 string') from None
     return {"Verb": "set", "Key": prefix + key.lstrip("/"), "Flags": flags, "Value": value}
 

@@ -1,7 +1,5 @@
 """The `monitor export` command, which prints an agent's log file."""
 
-from __future__ import annotations
-
 import sys
 
 from nomadpy.api_client.errors import CliError

@@ -1,7 +1,5 @@
 """The flags of `namespace apply` that restrict a namespace, and the report on a team."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

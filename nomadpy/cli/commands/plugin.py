@@ -1,7 +1,5 @@
 """The `plugin status` command, which shows CSI plugins."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.csi_volume import segments_of

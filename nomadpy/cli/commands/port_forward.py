@@ -1,7 +1,5 @@
 """The `port-forward` command, which reaches a private service through the API."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Docker Compose's everyday commands, as shortcuts to the `stack` commands for the project in the current directory."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

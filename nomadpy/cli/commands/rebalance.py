@@ -1,7 +1,5 @@
 """The `rebalance` command, which proposes and applies allocation moves that improve cluster balance."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.command import JSON, VERBOSE, Call, command

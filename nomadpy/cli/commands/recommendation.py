@@ -1,7 +1,5 @@
 """The `recommendation` commands, which manage task resource recommendations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.core.command import DETACH, JSON, VERBOSE, Call, command

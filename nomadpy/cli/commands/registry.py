@@ -1,7 +1,5 @@
 """The `registry` commands, which manage the logins that nodes use to pull a namespace's images."""
 
-from __future__ import annotations
-
 import getpass
 import sys
 
@@ -106,7 +104,7 @@ def _password() -> str:
             if sys.stdin.isatty()
             else sys.stdin.read(_MAX_PASSWORD_LENGTH + 1)
         )
-    except (EOFError, UnicodeError):
+    except EOFError, UnicodeError:
         entered = ""
     if not entered.strip() or len(entered) > _MAX_PASSWORD_LENGTH:
         raise CliError(

@@ -1,7 +1,5 @@
 """`cluster restore` and `backup restore`: bring back a whole cluster, or one application's data."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from nomadpy.api_client.errors import UsageError

@@ -1,7 +1,5 @@
 """Warnings about what restoring a snapshot means for revocations."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
 from nomadpy.provisioning.local.restoring import new_cluster_warning

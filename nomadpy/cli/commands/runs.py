@@ -1,7 +1,5 @@
 """The `runs` commands, which list, read, cancel, retry and delete the runs of batch jobs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -1,7 +1,5 @@
 """The `scaling policy` and `job scaling-events` commands."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

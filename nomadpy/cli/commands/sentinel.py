@@ -1,7 +1,5 @@
 """The `sentinel` commands, which manage job admission policies."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.command import JSON, Call, command

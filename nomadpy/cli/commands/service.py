@@ -1,7 +1,5 @@
 """The `service` and `alloc checks` commands, which show service addresses and health check results."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

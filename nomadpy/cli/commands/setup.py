@@ -1,7 +1,5 @@
 """The `setup vault` command, which prepares a Vault for workload identities."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The `simulate nodes` command, which registers simulated nodes to test or benchmark servers."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, number, text

@@ -1,7 +1,5 @@
 """The `simulate change` command, which shows how allocations would move if nodes or jobs changed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """The Docker Swarm-style `stack` commands, which manage the jobs from one import as a unit."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """The `stack env` commands, which keep a stack's Compose variables in the cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

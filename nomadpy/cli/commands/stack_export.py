@@ -1,7 +1,5 @@
 """The `stack export` command."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 

@@ -1,7 +1,5 @@
 """The `stack grant`, `stack grants` and `stack revoke` commands."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.grants import grant_path

@@ -1,7 +1,5 @@
 """The `stack history`, `stack outdated` and `stack rollback` commands."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.errors import UsageError

@@ -1,7 +1,5 @@
 """The `stack run` command, which runs a one-off command in a new container of a service."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The `stack` commands that find tasks by stack and service name."""
 
-from __future__ import annotations
-
 import heapq
 import json
 import os

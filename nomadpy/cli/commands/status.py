@@ -1,7 +1,5 @@
 """The `status`, `version`, `server`, `system`, `monitor`, and `agent-info` commands."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

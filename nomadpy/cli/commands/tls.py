@@ -1,7 +1,5 @@
 """`tls ca ...` and `tls cert ...`: create and inspect certificates on this host."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

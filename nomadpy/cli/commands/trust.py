@@ -1,7 +1,5 @@
 """`node revoke`, `cluster revoke`, `cluster revocations`, `cluster rotate-ca`, `cluster import-ca` and `cluster ca`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

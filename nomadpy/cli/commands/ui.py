@@ -1,7 +1,5 @@
 """The `ui` command, which opens the web UI, optionally at a job, allocation, or node."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from nomadpy.api_client.client import Client, escaped

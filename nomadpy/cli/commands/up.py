@@ -1,7 +1,5 @@
 """The `up` and `down` commands, which deploy and remove the application in the current directory."""
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 

@@ -1,7 +1,5 @@
 """The `job usage`, `node usage` and `service usage` commands, which print usage history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `var` commands that read, write, list, and purge variables."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn

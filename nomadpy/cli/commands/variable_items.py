@@ -1,7 +1,5 @@
 """The `var set` and `var unset` commands, which change some of a variable's items and keep the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.api_client.errors import CliError, UsageError

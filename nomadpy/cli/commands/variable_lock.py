@@ -4,8 +4,6 @@ The lease is measured from before the renewal request is sent, so this process n
 longer than the servers do. If the lock is lost, the command is stopped before the lock delay expires.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The `volume` commands, for dynamic host volumes and sticky volume claims. CSI volumes are passed to csi_volume.py."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The commands that back up, restore and move host volumes."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import ignoring_status
 from nomadpy.api_client.monitoring.volume_operations import follow_operation, read_volume
 from nomadpy.api_client.settings import format_command

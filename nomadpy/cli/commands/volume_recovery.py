@@ -1,7 +1,5 @@
 """The commands that recover the volumes of lost nodes, and manage the copies on nodes that return."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

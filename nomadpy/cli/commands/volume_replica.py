@@ -1,7 +1,5 @@
 """The commands that manage a host volume's replica."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client import volume_replicas as replicas

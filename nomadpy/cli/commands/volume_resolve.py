@@ -1,7 +1,5 @@
 """The `volume resolve` command."""
 
-from __future__ import annotations
-
 import shlex
 
 from nomadpy.api_client.errors import UsageError, if_interrupted

@@ -1,7 +1,5 @@
 """The `waste` command, which compares reserved with used resources."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.commands.usage import SINCE_HELP, UNTIL, say_empty, warn_of_unreachable

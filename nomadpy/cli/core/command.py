@@ -1,7 +1,5 @@
 """Command definitions and the context that commands run in."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import cached_property

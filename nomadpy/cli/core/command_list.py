@@ -1,7 +1,5 @@
 """The command lists printed by plain `nomadpy` and by command groups such as `nomadpy job`."""
 
-from __future__ import annotations
-
 from nomadpy.cli.registry import ALIASES, COMMANDS
 
 _USAGE = "Usage: nomadpy [-version] [-help] <command> [args]"

@@ -1,7 +1,5 @@
 """Read the agent's address and the caller's credentials from flags, the environment and named contexts."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Settings
 from nomadpy.api_client.settings import resolve_settings
 from nomadpy.cli.core.flags import Options

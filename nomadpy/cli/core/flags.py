@@ -5,8 +5,6 @@ written for Nomad. Nothing after `--` is a flag. For a command that runs another
 parsing stops after its own operands.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Builds suggested commands that target the same cluster, region, and namespace when pasted into a shell."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """Resolves user input to a single object, by ID prefix or by name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

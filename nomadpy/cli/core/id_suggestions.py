@@ -1,7 +1,5 @@
 """Suggests existing IDs and names when the one the user typed matches nothing."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The -ui flag, which also opens the matching page in the web UI."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 from urllib.parse import urlsplit

@@ -4,8 +4,6 @@ All command output goes through `say` and `warn`, which escape terminal control 
 logs`, `alloc exec`, and `alloc fs`) bypasses them.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Convert the -ssh-option flag to arguments for `ssh`."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.core.flags import Options
 

@@ -4,8 +4,6 @@ The shell calls `nomadpy __complete SHELL WORDS...`. The output has one candidat
 description. The line FILES tells the shell to complete file names. Completion must be fast and must never print errors.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import threading
@@ -65,7 +63,7 @@ def main(line: list[str]) -> int:
         words = split(typed)[1:]
     try:
         candidates = complete(words, _search_servers)
-    except (CliError, OSError, ValueError):
+    except CliError, OSError, ValueError:
         return 0
     for text, description in candidates:
         if not text.isprintable():
@@ -224,7 +222,7 @@ def _search_servers(options: Options, context: str, prefix: str) -> list[str]:
             body = {"Prefix": prefix, "Context": context}
             matches = client.put("/v1/search", body, query)["Matches"] or {}
             results.extend(text for texts in matches.values() for text in texts or [])
-        except (CliError, KeyError, TypeError, AttributeError):
+        except CliError, KeyError, TypeError, AttributeError:
             return
 
     thread = threading.Thread(target=query_servers, daemon=True)

@@ -4,8 +4,6 @@ Newlines, tabs, and colors are preserved. All other control sequences are escape
 title, write to the clipboard, or hide earlier lines. Pipes and files receive the bytes unchanged.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 import sys

@@ -3,8 +3,6 @@
 Pipes and files get plain lines, with no colors or redrawing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys
@@ -71,7 +69,7 @@ def size_of(stream: TextIO) -> tuple[int, int]:
     """Return the terminal's current columns and lines, or 80 by 24 if unknown."""
     try:
         size = os.get_terminal_size(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 80, 24
     return size.columns or 80, size.lines or 24
 

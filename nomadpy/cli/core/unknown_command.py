@@ -1,7 +1,5 @@
 """Suggests a command for a typo, or for a word that other tools use."""
 
-from __future__ import annotations
-
 import difflib
 
 from nomadpy.cli.registry import ALIASES, COMMANDS

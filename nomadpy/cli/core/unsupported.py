@@ -1,7 +1,5 @@
 """Nomad commands and flags that nomadpy does not support, with the reason for each."""
 
-from __future__ import annotations
-
 import sys
 
 from nomadpy.api_client.errors import CliError

@@ -1,7 +1,5 @@
 """Parse CSI volume specifications, and hold the example for `volume init -type=csi`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.errors import CliError

@@ -1,7 +1,5 @@
 """Reads an HCL, JSON, or YAML job from a file or stdin and converts it to the API format."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 

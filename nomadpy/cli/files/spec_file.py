@@ -4,8 +4,6 @@ HCL errors include their position. A file that starts with a brace is JSON. The 
 one produces a warning. Otherwise, a misspelled limit would silently mean no limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Convert the values in volume specifications. Functions raise CliError with `name`, the file's name."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

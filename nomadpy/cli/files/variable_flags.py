@@ -1,7 +1,5 @@
 """The flags that set variables, for all commands that read a job file."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.flags import Flag, Options, many
 from nomadpy.local.hcl_job import Variables

@@ -1,7 +1,5 @@
 """Parses variable specifications from JSON or HCL, and formats variables as JSON, HCL, or a table."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parses volume specifications from HCL or JSON, and holds the host volume examples for `volume init`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any

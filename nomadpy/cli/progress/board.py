@@ -1,7 +1,5 @@
 """A live display with one line per service, image or host. Import it only for a terminal, because it loads Rich."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """What `chaos` shows: the plan, live progress and the results."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """Formats a deployment's task groups. Separate from follow.py, which is too slow to import just to show a job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.core.output import table

@@ -1,7 +1,5 @@
 """What shows that a long command is at work: a live `Board` in a terminal, and a `Heartbeat` anywhere else."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import sys

@@ -1,7 +1,5 @@
 """Monitors an evaluation and its deployment until they finish."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterable, Iterator

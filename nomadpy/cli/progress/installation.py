@@ -1,7 +1,5 @@
 """Show the setup of hosts: one live line per host in a terminal, and otherwise its main steps as plain lines."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The live display for an evaluation and its deployment. It collects data for each phase and prints a summary."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from typing import Any

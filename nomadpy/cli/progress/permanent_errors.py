@@ -1,7 +1,5 @@
 """Recognizes start errors that a restart does not fix, and deployments that cannot succeed because of them."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

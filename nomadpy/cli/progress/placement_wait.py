@@ -1,7 +1,5 @@
 """Wait out a placement failure that lasts only as long as running batch work, a host's reboot, or a volume's move, restore or recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

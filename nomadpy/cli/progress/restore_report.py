@@ -1,7 +1,5 @@
 """Print what a restore has brought back, and from what time."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.output import say, stamp, table
 from nomadpy.restore.journal import Part

@@ -8,8 +8,6 @@ Job "web", version 3
   • healthy   4 of 6                                 3.0s
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

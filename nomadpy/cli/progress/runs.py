@@ -1,7 +1,5 @@
 """Show a run's transfers and progress, and then its result."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Report a stack's deployment as plain lines, for a pipe or for -verbose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.progress import ProgressEvent

@@ -1,7 +1,5 @@
 """Show a stack's deployment in a terminal: its images, its plan, one live line per service, and its URLs."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

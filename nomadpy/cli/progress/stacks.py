@@ -1,7 +1,5 @@
 """Show a stack's rollout and its result."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

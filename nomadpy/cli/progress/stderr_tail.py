@@ -1,7 +1,5 @@
 """Fetches the last lines of a task's stderr from its node, with the caller's own token."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 

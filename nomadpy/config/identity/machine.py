@@ -1,7 +1,5 @@
 """Identify this machine, and record the one that a data directory last ran on."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 
@@ -64,7 +62,7 @@ class IdentityFiles:
         """Return None before the first start. Raises ConfigError."""
         try:
             return msgspec.json.decode(self._record_file.read_bytes(), type=MachineRecord)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except msgspec.DecodeError as error:
             raise ConfigError(

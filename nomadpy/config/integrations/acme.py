@@ -1,7 +1,5 @@
 """`server { acme { ... } }`: the CA that issues ingress certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -4,8 +4,6 @@ An API token must not become root on a host, so nothing here names a command or 
 restic's local, sftp and rclone repositories, and all environment variables other than storage credentials.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

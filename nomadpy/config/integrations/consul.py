@@ -3,8 +3,6 @@
 `consul_of(config)` returns the effective settings. Nomad's own settings for this block have no effect until `external` is set.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from functools import partial

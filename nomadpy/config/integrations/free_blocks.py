@@ -1,7 +1,5 @@
 """Decode blocks that the file reader keeps as plain maps, such as `consul`."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """`server { health_webhook { ... } }`: where the leader reports changes in job health."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """How servers sign workload identities: the issuer, and the default identities for Vault and Consul."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 import msgspec

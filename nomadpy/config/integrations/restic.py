@@ -1,7 +1,5 @@
 """`client { volume_backups { ... } }`: the restic repository for host volume backups."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

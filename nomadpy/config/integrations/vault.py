@@ -1,7 +1,5 @@
 """The agent's `vault` blocks, which connect tasks to an existing Vault or serve its KV paths from variables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The TLS state of a running agent: its files, the trust bundle, and the tasks that keep both current."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

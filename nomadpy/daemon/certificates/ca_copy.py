@@ -6,8 +6,6 @@ so none has a state to sign from. This copy lets each one sign its own new certi
 is wrapped the same way as in the log (pki/keyring.py).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

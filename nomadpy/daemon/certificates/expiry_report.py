@@ -1,7 +1,5 @@
 """Report this agent's certificate expiry to the cluster, for `cluster status`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from nomadpy.models.cluster.cluster_status import (

@@ -5,8 +5,6 @@ certificate from its key. A new certificate must pass the startup checks before 
 old one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ A client whose certificate is not valid yet cannot connect to request another, s
 the newer one too, because the clock may instead be behind now.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from msgspec.structs import replace

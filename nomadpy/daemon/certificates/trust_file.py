@@ -1,7 +1,5 @@
 """Keep the trust bundle on disk, so that an agent enforces it from its first connection, even when it is cut off."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -6,8 +6,6 @@ catches up from any state. The CAs in the bundle take precedence over `ca_file`,
 systemd unit of a server cannot write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ Only allowlisted settings are included. Free-form values (plugin settings, optio
 headers) pass through `without_secrets`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The parts of alerting that need a real host: the leader's periodic host checks, and the notification workers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -191,7 +189,7 @@ class WorkerSender:
             return await self._trusted.request(replace(delivery, environment=proxies))
         except TimeoutError:
             return "timed out"
-        except (WorkerEndedError, WorkerStartError):
+        except WorkerEndedError, WorkerStartError:
             return "the notification process failed; check the server's memory and process limits"
 
     async def close(self) -> None:

@@ -4,8 +4,6 @@ Without ACLs, these require `enable_debug`, as in Nomad. With ACLs they require 
 agent:read plus `enable_debug` for host details.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 The checks read files, start programs and open connections, so they run in threads and their results are cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Mapping

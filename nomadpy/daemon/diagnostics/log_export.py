@@ -1,7 +1,5 @@
 """Serve this process's log file to authorized callers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Callable

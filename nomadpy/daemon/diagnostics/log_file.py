@@ -1,7 +1,5 @@
 """Also write logs to a file, as configured by `log_file` and `log_rotate_*`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """Report alerts, and the state of nodes, volumes, backups and ingress certificates. Only the leader does."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable
 

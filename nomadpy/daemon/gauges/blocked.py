@@ -5,8 +5,6 @@ The gauges are `nomad.nomad.blocked_evals.*`, in MHz and MiB. Each task counts o
 of how many instances are waiting. See collect.py for the number of blocked evaluations.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable
 

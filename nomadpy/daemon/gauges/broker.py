@@ -1,7 +1,5 @@
 """Report the evaluation broker's queues and latencies, and the allocations that wait to be rescheduled."""
 
-from __future__ import annotations
-
 import collections
 
 from nomadpy.models.allocations.allocation import Allocation

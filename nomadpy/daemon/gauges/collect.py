@@ -4,8 +4,6 @@ Gauges use Nomad's names. Host usage is measured in a thread, at most once per s
 counters and timers for RPCs, proposals and plans are in rpc/dispatch.py and server/.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import gc

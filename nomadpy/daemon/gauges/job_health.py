@@ -1,7 +1,5 @@
 """Report job health and the webhook's backlog from the stored records, updating only what changed since the last scrape."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.health import STATES, SUCCEEDED, HealthRecord, WebhookCounters
 from nomadpy.runtime.metrics import Registry
 from nomadpy.state import schema

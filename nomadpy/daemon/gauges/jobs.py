@@ -6,8 +6,6 @@ namespace and group. The caller exposes them only on the leader, because dashboa
 servers.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import JobSummary
 from nomadpy.runtime.metrics import Registry
 from nomadpy.state import schema

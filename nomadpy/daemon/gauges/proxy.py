@@ -1,7 +1,5 @@
 """Report the counters of the service proxy and the ingress for each service."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ are labeled by job, group, task and allocation. PARALLEL tasks are measured at a
 LIMIT_S overall; a task that times out reports its previous values.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING

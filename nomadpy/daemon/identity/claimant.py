@@ -1,7 +1,5 @@
 """Query the servers for another machine that has this host's identity. The simulator runs this too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

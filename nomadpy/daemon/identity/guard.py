@@ -1,7 +1,5 @@
 """Quarantine this agent if another machine has its identity, before it starts or as soon as it finds out."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

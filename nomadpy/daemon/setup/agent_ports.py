@@ -1,7 +1,5 @@
 """List the ports that an agent and its proxy process listen on, so that the servers keep jobs off them."""
 
-from __future__ import annotations
-
 from nomadpy.agent.dns.settings import PORT, DnsSettings
 from nomadpy.agent.ingress.settings import OFF, ingress_settings
 from nomadpy.agent.proxy.table import Table

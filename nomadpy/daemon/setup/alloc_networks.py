@@ -1,7 +1,5 @@
 """Build this node's allocation networking from its configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.agent.backups.relay_hook import BackupRelayHook

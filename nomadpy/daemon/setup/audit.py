@@ -1,7 +1,5 @@
 """Build the audit log from the configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Convert the configuration to the settings of the client's components."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from pathlib import Path

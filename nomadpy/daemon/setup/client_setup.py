@@ -1,7 +1,5 @@
 """Build the client from its configuration, including drivers, the proxy and server connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING

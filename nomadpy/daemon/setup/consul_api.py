@@ -1,7 +1,5 @@
 """Build the built-in Consul API from the agent's configuration. Imported only if `consul.builtin` is on."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 

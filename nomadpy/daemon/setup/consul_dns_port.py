@@ -4,8 +4,6 @@ Like the API, the port is open to the node and its containers, and to other host
 fetched from the servers until the first query arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """The node's device plugins, built from its configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Look up this node's allocations when authorizing client RPCs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from nomadpy.agent.runner.alloc_runner import AllocRunner

@@ -1,7 +1,5 @@
 """Build the memory guard from the agent's configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.agent.protection.guard import MemoryGuard

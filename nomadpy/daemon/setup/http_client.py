@@ -4,8 +4,6 @@ and the configured CAs.
 A GET follows a few same-scheme redirects; a request that carries a secret follows none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ssl

@@ -1,7 +1,5 @@
 """Load the CA certificates configured for metrics sources and the health webhook."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -3,8 +3,6 @@
 A node cannot register before the test ends, and the test spends its time waiting for CNI plugins and iptables.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import Future, ThreadPoolExecutor
 
 from nomadpy.agent.fingerprint.parts import FingerprintConfig, Part

@@ -1,7 +1,5 @@
 """Build the usage recorder and the span exporter from the configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy import __version__

@@ -1,7 +1,5 @@
 """Collect the configured paths that must be hidden from isolated tasks."""
 
-from __future__ import annotations
-
 import glob
 import os
 

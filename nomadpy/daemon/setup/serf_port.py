@@ -4,8 +4,6 @@ A server maps its own Serf port to its own RPC port when it joins another (`sett
 all servers use the same ports, so the default Serf port stays closed.
 """
 
-from __future__ import annotations
-
 from nomadpy.config.addresses import join_host_port, split_host_port
 from nomadpy.config.blocks import Ports
 from nomadpy.rpc.listener import Listener

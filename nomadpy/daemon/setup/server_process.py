@@ -1,7 +1,5 @@
 """The process of a server with every feature, as the daemon and the simulator run it."""
 
-from __future__ import annotations
-
 from nomadpy.agent.task_checks import check_block
 from nomadpy.server.process import BaseServerProcess
 from nomadpy.server.server import Server

@@ -1,7 +1,5 @@
 """Run the queries in `retry_join` at startup, and again whenever the agent has no contact with its cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

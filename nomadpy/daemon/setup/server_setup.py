@@ -1,7 +1,5 @@
 """Build a disk-backed server from the agent's configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -4,8 +4,6 @@ Each one is the HMAC of a constant under one version of the transit key. Every s
 them is ever stored, and Vault is needed only while a server starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from pathlib import Path

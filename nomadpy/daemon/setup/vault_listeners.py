@@ -1,7 +1,5 @@
 """The sockets of the built-in Vault's HTTP API, one for each task. Imported only once a task needs one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

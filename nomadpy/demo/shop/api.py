@@ -1,7 +1,5 @@
 """The API, which serves products through the cache and queues orders for the worker."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An in-memory store with expiring keys, a queue of orders, and sales counters."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

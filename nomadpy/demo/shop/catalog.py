@@ -1,7 +1,5 @@
 """The shop's products."""
 
-from __future__ import annotations
-
 PRICES = {
     "espresso-beans": 14.50,
     "filter-papers": 4.90,

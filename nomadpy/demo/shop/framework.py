@@ -1,7 +1,5 @@
 """What the shop's programs share: logging, an HTTP server and an HTTP client, all on loopback."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

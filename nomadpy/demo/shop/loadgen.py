@@ -1,7 +1,5 @@
 """The load generator: visitors who browse the storefront, at a rate that rises and falls."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

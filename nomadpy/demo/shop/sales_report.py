@@ -1,7 +1,5 @@
 """The periodic job, which summarizes sales."""
 
-from __future__ import annotations
-
 from nomadpy.demo.shop.catalog import PRICES
 from nomadpy.demo.shop.framework import exit_on_signal, log, wait_for
 

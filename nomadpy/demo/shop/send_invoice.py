@@ -1,7 +1,5 @@
 """The parameterized job, which pretends to email an invoice."""
 
-from __future__ import annotations
-
 import os
 import sys
 

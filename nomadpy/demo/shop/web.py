@@ -1,7 +1,5 @@
 """The storefront, which gets products from the API and sends orders to it."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The worker, which fulfills queued orders. It uses the most CPU of the shop's tasks."""
 
-from __future__ import annotations
-
 import random
 import time
 

@@ -4,8 +4,6 @@ The longest list that was read defines each element's position, and every shorte
 appends and reads in a known order, which must be consistent with real time.
 """
 
-from __future__ import annotations
-
 from nomadpy.faults.checkers import timeline
 from nomadpy.faults.checkers.result import Fault, Result, refuted
 from nomadpy.faults.history import Call, History, by_key

@@ -8,8 +8,6 @@ Each response is checked against the writes to the same key:
 - A query does not time out long after a change was acknowledged, except during a fault, when its node may be partitioned.
 """
 
-from __future__ import annotations
-
 import bisect
 
 import msgspec

@@ -4,8 +4,6 @@ An indeterminate addition happens at most once, at any later time. If operations
 part of each sum that acknowledged additions do not explain must consist of indeterminate ones.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Check an application's ledger: every acknowledged write is stored, and no write twice. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 

@@ -10,8 +10,6 @@ Measured on the checker's monotonic clock:
   extend them.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from collections.abc import Iterable

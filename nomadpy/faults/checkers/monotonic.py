@@ -3,8 +3,6 @@
 A node's applied state only moves forward. A restarted node may initially be behind, so a restart resets the check.
 """
 
-from __future__ import annotations
-
 import bisect
 
 from nomadpy.faults.checkers import timeline

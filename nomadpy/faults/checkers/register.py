@@ -6,8 +6,6 @@ values are unique, so an indeterminate write happened if its value was read. A f
 value that it found.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A checker's verdict."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ acknowledged removal, or after a read has seen it gone. Elements that are never 
 reads must contain all of the other's.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Each operation takes effect at some instant between its invocation and its compl
 operation began after a later-ordered one had completed, which one pass over the sorted operations can decide.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 

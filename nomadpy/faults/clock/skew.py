@@ -3,8 +3,6 @@
 Changes apply immediately, without a restart. The monotonic clock is unaffected.
 """
 
-from __future__ import annotations
-
 import mmap
 import shutil
 import struct

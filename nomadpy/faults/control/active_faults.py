@@ -4,8 +4,6 @@ The list is not replicated, because faults must be visible and stoppable even af
 quorum. A restarted server rebuilds it from the next reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

@@ -1,7 +1,5 @@
 """Keep preview disks full. The space belongs to unnamed files, so the kernel frees it if the agent dies."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

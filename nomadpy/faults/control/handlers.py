@@ -2,8 +2,6 @@
 allows it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Start a fault's process, and clean up after it exits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Find the addresses at which a caller reaches a dependency outside the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Decide which disks and tasks a power cut or a full volume reaches. The node's own records decide, whatever the servers order. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Check whether this process can inject a fault and undo it."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

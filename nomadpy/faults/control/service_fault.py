@@ -1,7 +1,5 @@
 """Keep one service fault in effect on this node's allocations as they start, restart and stop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Carry out the leader's orders for faults on this node's allocations. The rest is imported with the first order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ The process undoes the fault when its input closes, so also when the agent dies.
 what the next agent must undo.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """Find the network namespaces and cgroups that a service fault acts on. Those of the host are never among them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

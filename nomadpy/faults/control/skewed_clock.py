@@ -1,7 +1,5 @@
 """An agent clock that a fault can skew. The host's clock is never changed."""
 
-from __future__ import annotations
-
 from nomadpy.runtime.clock import SystemClock
 
 

@@ -18,8 +18,6 @@ was just closed, because the kernel reports a close asynchronously. The hidden n
 look the same here, so both meet the rules for "unlink". Such a file is unusable once its directory has been removed.
 """
 
-from __future__ import annotations
-
 import argparse
 import errno
 import os

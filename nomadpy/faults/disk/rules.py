@@ -1,7 +1,5 @@
 """Rules that make disk operations fail, stall or skip syncing, and a limit on free space."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

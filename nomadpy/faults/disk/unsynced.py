@@ -9,8 +9,6 @@ name. Syncing a directory persists its entries, but not its own name. A change t
 is durable in both or neither.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -4,8 +4,6 @@ The agent is restarted with its original command line, unless the data directory
 so.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -87,7 +85,7 @@ def _is_free(order: Order) -> bool:
     try:
         with open(order.agent.lock_file, "rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (BlockingIOError, FileNotFoundError):
+    except BlockingIOError, FileNotFoundError:
         return False
     return True
 

@@ -5,8 +5,6 @@ once the fault is in effect, and when that changes. It removes the fault's rules
 when its input closes or its timer expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The instructions that an agent sends to a fault process, and the lock that the process holds."""
 
-from __future__ import annotations
-
 import fcntl
 from collections.abc import Callable
 from pathlib import Path

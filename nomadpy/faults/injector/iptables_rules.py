@@ -4,8 +4,6 @@ They use `--queue-bypass`, so they have no effect once the fault process is gone
 host's own rules and firewall still see every packet.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """Enter an allocation's network namespace, and change its iptables rules. Functions block, and raise OSError."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

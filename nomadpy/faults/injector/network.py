@@ -4,8 +4,6 @@ This uses a netfilter queue instead of netem. Some kernels lack netem, it replac
 stays in effect if the process that should remove it is killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

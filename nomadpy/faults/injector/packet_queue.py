@@ -3,8 +3,6 @@
 Contents are read only on request, for DNS queries. The message formats are from linux/netfilter/nfnetlink_queue.h.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

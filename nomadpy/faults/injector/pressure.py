@@ -1,7 +1,5 @@
 """Consume disk space, memory or CPU time. This process owns all of it, so the kernel frees it if the process is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -4,8 +4,6 @@ It runs in its own session, so it outlives the agent and the caller. It reads it
 line to the file descriptor named by its argument, and closes that descriptor once the fault is undone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

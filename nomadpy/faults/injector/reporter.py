@@ -3,8 +3,6 @@
 The fault process has its own connections, so this works while the agent is killed, paused or partitioned.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Mark outgoing RPC connections, so that network fault rules can tell which node they belong to."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

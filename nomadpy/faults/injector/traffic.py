@@ -1,7 +1,5 @@
 """Decide which of an allocation's packets, connections and DNS queries a fault applies to. Pure."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket

@@ -3,8 +3,6 @@
 Packets come from a TUN device, so they have complete checksums and no link-layer header.
 """
 
-from __future__ import annotations
-
 from nomadpy.runtime.entropy import Entropy
 
 TCP, UDP = 6, 17

@@ -5,8 +5,6 @@ command per line on stdin and replies on stdout. It exits when stdin closes, eve
 removes the devices.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import os

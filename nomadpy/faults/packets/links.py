@@ -3,8 +3,6 @@
 Time and randomness are inputs. Links are unidirectional.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

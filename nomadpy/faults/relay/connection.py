@@ -4,8 +4,6 @@ An exchange is the bytes in one direction, followed by those in the other. Apart
 resets, closes or stalls the connection. A network can do that at any byte, so it is realistic even for an unknown protocol.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

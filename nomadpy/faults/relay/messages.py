@@ -1,7 +1,5 @@
 """The JSON messages between an exploration and a relay. None of them contains the application's payloads."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -4,8 +4,6 @@ Its arguments are the namespace's path and inode. It reads a `Begin` from each l
 each line of its output. It removes its rules and exits when its input closes, so also when the agent dies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ A name such as "POST /orders/*" or "INSERT orders" is the same for every request
 The bytes come from the application, so nothing here may raise. An unknown protocol still works, with a generic name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 
@@ -135,7 +133,7 @@ class _Http2(Protocol):
             return OPAQUE
         try:
             headers = dict(self._decoder.decode(body, raw=True))
-        except (hpack.HPACKError, ValueError):
+        except hpack.HPACKError, ValueError:
             # Later headers can refer to this block.
             self._decoder = None
             return OPAQUE

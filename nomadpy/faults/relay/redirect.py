@@ -4,8 +4,6 @@ The redirect applies only to packets that the relay has marked, through a queue 
 reader. So if the relay is killed, its rules have no effect, and the next relay removes them.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from pathlib import Path

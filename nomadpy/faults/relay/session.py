@@ -1,7 +1,5 @@
 """Run an allocation's relay for as long as an exploration's stream is open."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """Track the exchanges of one window, and decide which of them fail. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

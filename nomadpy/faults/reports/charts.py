@@ -3,8 +3,6 @@
 Colors come from the CSS classes in page.py, so the charts work in both themes.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Write test results as JUnit XML, which CI systems display."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

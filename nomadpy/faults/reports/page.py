@@ -1,7 +1,5 @@
 """The self-contained HTML page for a report, with light and dark themes."""
 
-from __future__ import annotations
-
 from html import escape
 
 # Every color has a light and a dark variant.

@@ -1,7 +1,5 @@
 """Statistics shared by all reports: latency percentiles and the periods when each fault was active."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A workload that appends to lists stored in variables."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from nomadpy.faults.checkers.append import check_append

@@ -1,7 +1,5 @@
 """The workload base class, and helpers for variables."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal

@@ -1,7 +1,5 @@
 """A workload of blocking queries on variables and jobs that other clients change."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import msgspec

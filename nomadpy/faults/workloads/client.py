@@ -1,7 +1,5 @@
 """A keep-alive HTTP client for one node, whose errors say whether the request may have taken effect."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """A workload that increments a counter with check-and-set."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from nomadpy.faults.checkers.counter import check_counter

@@ -1,7 +1,5 @@
 """A workload that treats jobs as a set: register, sometimes purge, and list."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from nomadpy.faults.checkers.result import Result

@@ -1,7 +1,5 @@
 """The register and lock workloads, run against the KV store and its sessions."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """A workload that acquires variable locks and writes under them."""
 
-from __future__ import annotations
-
 import threading
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """A workload of reads and check-and-set writes of unique values, across several keys and all nodes."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from nomadpy.faults.checkers.monotonic import check_monotonic

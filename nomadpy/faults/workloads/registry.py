@@ -1,7 +1,5 @@
 """The workloads that need only a cluster's API, by name."""
 
-from __future__ import annotations
-
 from nomadpy.faults.workloads.append import Append
 from nomadpy.faults.workloads.base import Workload
 from nomadpy.faults.workloads.blocking import Blocking

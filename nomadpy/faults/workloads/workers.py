@@ -1,7 +1,5 @@
 """Send a workload's requests to a cluster, record them, and clean up afterward."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ Commands are self-contained: the proposer supplies IDs, random numbers and the t
 `Applied.value`, unless that is None.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Commands for ACLs, namespaces, quotas and admission policies."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token

@@ -1,7 +1,5 @@
 """Commands for alerts, their channels and silences."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.variable import Sealed

@@ -1,7 +1,5 @@
 """Commands for external services, nodes and checks. `permitted` lists the service names that the caller was authorized for."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.consul.catalog import CheckStatus, Registration, Removal

@@ -1,7 +1,5 @@
 """Commands for the cluster as a whole: settings, regions, restores and the log format."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.cluster.backups import BackupRecord, ItemKey

@@ -1,7 +1,5 @@
 """Commands for CSI volumes. `cas` is the modify index of the row that the proposer saw, or 0 for none."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.csi.attachment import Attachment

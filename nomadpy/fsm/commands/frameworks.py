@@ -1,7 +1,5 @@
 """Commands for frameworks and their tasks."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.frameworks.framework import Framework, FrameworkKey, FrameworkRole, TaskStatus

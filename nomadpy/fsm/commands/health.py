@@ -1,7 +1,5 @@
 """Commands for job health and its webhook."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.jobs.health import HealthChange

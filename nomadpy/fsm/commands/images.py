@@ -1,7 +1,5 @@
 """Commands for cluster images. They carry metadata only."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.images import Image, ImageKey

@@ -1,7 +1,5 @@
 """Commands for jobs, their deployments and their resource recommendations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage

@@ -1,7 +1,5 @@
 """Commands for the KV store and sessions."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm.commands.variables import Resealed

@@ -1,7 +1,5 @@
 """Commands for nodes, node pools, host volumes and services."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling

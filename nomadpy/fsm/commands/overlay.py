@@ -1,7 +1,5 @@
 """Commands for the cluster network."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint

@@ -1,7 +1,5 @@
 """Commands for the releases of stacks."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm.commands.jobs import JobRegister

@@ -1,7 +1,5 @@
 """Commands for the blobs of run files. They carry metadata only."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.images import Blob

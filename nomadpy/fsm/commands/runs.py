@@ -1,7 +1,5 @@
 """Commands for runs. Results need no command, because the entry that ends a run also records its result."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.jobs.job import Job

@@ -1,7 +1,5 @@
 """Commands for evaluations, plans and allocations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm.packing import PackedPlan

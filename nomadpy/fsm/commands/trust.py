@@ -1,7 +1,5 @@
 """Commands for join tokens, agent certificates and the CA."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey

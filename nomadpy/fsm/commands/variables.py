@@ -1,7 +1,5 @@
 """Commands for variables and the keys that encrypt them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey

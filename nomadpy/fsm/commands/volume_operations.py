@@ -1,7 +1,5 @@
 """The commands for backups, restores, moves and replicas of host volumes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.nodes.volume_backup import VolumeOperation

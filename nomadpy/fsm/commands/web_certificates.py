@@ -1,7 +1,5 @@
 """Commands for ingress certificates."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate

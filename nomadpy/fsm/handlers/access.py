@@ -1,7 +1,5 @@
 """Apply commands for ACLs, namespaces, quotas and admission policies."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import acl, auth_methods, job_policies, namespaces, quotas

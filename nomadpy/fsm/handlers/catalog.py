@@ -1,7 +1,5 @@
 """Apply commands for external services, nodes and checks."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.state.catalog import external
 from nomadpy.state.engine.transaction import Transaction

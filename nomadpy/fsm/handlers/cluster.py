@@ -1,7 +1,5 @@
 """Apply commands for cluster settings, root keys, join tokens and certificates."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import BACKUP_RECORDS

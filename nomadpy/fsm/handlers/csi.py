@@ -1,7 +1,5 @@
 """Apply commands for CSI volumes."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import csi

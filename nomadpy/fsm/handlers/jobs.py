@@ -1,7 +1,5 @@
 """Apply commands for jobs."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm import commands

@@ -1,7 +1,5 @@
 """Apply commands for the KV store and sessions."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm import commands

@@ -1,7 +1,5 @@
 """Apply commands for the cluster network."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.tables import alloc_endpoints, node_subnets

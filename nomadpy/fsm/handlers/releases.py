@@ -1,7 +1,5 @@
 """Apply commands for the releases of stacks."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands

@@ -1,7 +1,5 @@
 """Apply commands for runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Apply commands for evaluations, plans, allocations and deployments."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.fsm.packing import unpack
 from nomadpy.state.engine.transaction import Transaction

@@ -1,7 +1,5 @@
 """Apply commands for variables and host volumes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands

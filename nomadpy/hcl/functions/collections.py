@@ -1,7 +1,5 @@
 """Collection functions for lists, sets, maps, and objects."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Date and time functions. Timestamps are RFC 3339 strings."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Encoding and hash functions."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import csv

@@ -1,7 +1,5 @@
 """`format` and `formatlist`, which use Go's format verbs."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """Encode values as JSON the way Go does: sorted keys, no spaces, and `<`, `>`, and `&` escaped."""
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 from typing import Any

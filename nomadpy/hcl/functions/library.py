@@ -1,7 +1,5 @@
 """The table of all job file functions, by name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """IP network functions."""
 
-from __future__ import annotations
-
 import ipaddress
 from decimal import Decimal
 

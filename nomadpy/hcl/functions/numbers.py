@@ -1,7 +1,5 @@
 """Numeric functions."""
 
-from __future__ import annotations
-
 import decimal
 import math
 from decimal import Decimal

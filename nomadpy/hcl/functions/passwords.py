@@ -1,7 +1,5 @@
 """The `bcrypt` password hashing function."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from decimal import Decimal

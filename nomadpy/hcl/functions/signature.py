@@ -1,7 +1,5 @@
 """Function signatures, argument checking, and calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

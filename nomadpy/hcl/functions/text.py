@@ -1,7 +1,5 @@
 """String functions."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Any

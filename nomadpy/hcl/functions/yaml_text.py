@@ -1,7 +1,5 @@
 """Decode and encode YAML."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

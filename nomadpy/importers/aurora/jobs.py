@@ -1,7 +1,5 @@
 """Import Aurora jobs. Each becomes a job named ROLE-ENVIRONMENT-NAME, with one task per process."""
 
-from __future__ import annotations
-
 import math
 
 from nomadpy.importers import mesos

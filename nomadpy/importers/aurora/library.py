@@ -1,7 +1,5 @@
 """The built-in names available to an Aurora file."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -16,9 +14,7 @@ LifecycleConfig HttpLifecycleConfig PartitionPolicy PercentageSlaPolicy CountSla
 BatchUpdateStrategy QueueUpdateStrategy VariableBatchUpdateStrategy SequentialTask Struct""".split()
 
 
-def library(
-    budget: Budget, environment: Mapping[str, str] = frozendict()
-) -> dict[str, Any]:
+def library(budget: Budget, environment: Mapping[str, str] = frozendict()) -> dict[str, Any]:
     """Return Aurora's objects, units and schema types, plus a few Python built-ins."""
 
     def numbers(*bounds: int) -> list[int]:

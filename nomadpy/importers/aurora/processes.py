@@ -1,7 +1,5 @@
 """Convert an Aurora task's processes to tasks, preserving their order and dividing the resources among them."""
 
-from __future__ import annotations
-
 import itertools
 from graphlib import CycleError, TopologicalSorter
 

@@ -5,8 +5,6 @@ library.py and methods from values.py. As a result, a file cannot access modules
 other than those it includes.
 """
 
-from __future__ import annotations
-
 import ast
 import operator
 import os.path

@@ -1,7 +1,5 @@
 """Convert Aurora objects to fields, expanding their `{{...}}` references."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

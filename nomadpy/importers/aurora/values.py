@@ -1,7 +1,5 @@
 """Values in an Aurora file and the operations on them. Every result is charged against a shared budget."""
 
-from __future__ import annotations
-
 import ast
 import operator
 import re

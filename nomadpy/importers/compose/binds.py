@@ -3,8 +3,6 @@
 A directory keeps its kind of backing until the user asks for another. local_edits.py decides when its volume is replaced.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os.path
 import posixpath

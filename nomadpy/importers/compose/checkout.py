@@ -1,7 +1,5 @@
 """Describe what a converted service took from outside its Compose files, and how its mounts are written."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 from collections.abc import Iterable, Iterator

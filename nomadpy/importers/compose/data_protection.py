@@ -1,7 +1,5 @@
 """Read the Compose extensions that control how volumes are replicated and backed up."""
 
-from __future__ import annotations
-
 from nomadpy.importers.docker import SHELL
 from nomadpy.importers.source import Field
 from nomadpy.models.nodes.volume_replica import DEFAULT_INTERVAL, ReplicationPolicy

@@ -1,7 +1,5 @@
 """Import a Compose service's deployment settings: mode, resources, restarts, updates, and placement."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.compose.gpus import add_gpus

@@ -1,7 +1,5 @@
 """Report the `x-nomadpy-` keys that do not exist."""
 
-from __future__ import annotations
-
 import difflib
 
 from nomadpy.importers.report import NOT_TAKEN

@@ -1,7 +1,5 @@
 """Convert a Compose service's GPU requests."""
 
-from __future__ import annotations
-
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.model import Container, Workload, slug
 from nomadpy.importers.source import Field

@@ -3,8 +3,6 @@
 Every other field that the import does not read stops a deployment.
 """
 
-from __future__ import annotations
-
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.source import Field
 

@@ -1,7 +1,5 @@
 """Choose a Compose service's image: one from a registry, or one from the user's machine."""
 
-from __future__ import annotations
-
 import os.path
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Convert the triggers of a project's `jobs`, which run like the services in runs.py."""
 
-from __future__ import annotations
-
 from nomadpy.importers.compose.loading.derived import is_job
 from nomadpy.importers.compose.runs import DISPATCH, SCHEDULE
 from nomadpy.importers.jobs.stack import NO_MANUAL_RUNS_KEY

@@ -4,8 +4,6 @@ A volume's baseline is the `TreeDigest.contents` of the local files that it was 
 sides with it shows which of them has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Put a Compose project on the cluster network: names on every port, and networks as network policy."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.compose.ports import image_name

@@ -1,7 +1,5 @@
 """Import a Compose service's networking: hostnames, exposed ports, and published ports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

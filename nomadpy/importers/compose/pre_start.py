@@ -4,8 +4,6 @@ A step that runs once becomes a job that the service waits for, which makes it a
 instances, and a rollback skips it. A `per_replica` step becomes a prestart task of each instance.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 

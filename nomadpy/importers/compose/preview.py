@@ -1,7 +1,5 @@
 """Keep a preview away from the host names, ports and data of the stack that it copies."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Collection, Iterable, Iterator

@@ -3,8 +3,6 @@
 A field counts if it names a variable, set or not, so the job does not depend on where a value came from.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 

@@ -1,7 +1,5 @@
 """Assemble a project the way Compose does, applying variables, override files, `extends`, and profiles."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import functools

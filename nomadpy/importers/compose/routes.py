@@ -3,8 +3,6 @@
 Anything that cannot be honored blocks all of the service's routes, because it may be what protects the service.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 

@@ -1,7 +1,5 @@
 """Convert the services that run on a schedule or on request."""
 
-from __future__ import annotations
-
 import math
 import re
 

@@ -1,7 +1,5 @@
 """Give imported services Docker Compose's behavior where it differs from Swarm's."""
 
-from __future__ import annotations
-
 from nomadpy.importers.compose.deploy import has_restart_setting, update_of
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.writers import advise_sharing, decide_writers, runs_several_instances

@@ -1,7 +1,5 @@
 """Import a Compose project. Each service becomes a job named STACK-SERVICE."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Import a Compose service's volumes, secrets, and configs."""
 
-from __future__ import annotations
-
 import contextlib
 import os.path
 import posixpath

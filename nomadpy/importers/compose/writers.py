@@ -1,7 +1,5 @@
 """Decide which of a project's mounts may have several writers. In doubt, a mount has one."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A service becomes a job with the same name, and a task definition with no service becomes a batch job.
 """
 
-from __future__ import annotations
-
 import math
 import re
 

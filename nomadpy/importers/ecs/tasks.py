@@ -1,7 +1,5 @@
 """Convert an ECS task definition to a group."""
 
-from __future__ import annotations
-
 import re
 from graphlib import CycleError, TopologicalSorter
 from typing import Any

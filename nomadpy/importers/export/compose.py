@@ -1,7 +1,5 @@
 """Export jobs as a Compose file, with one service per main container."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.importers.collisions import TakenNames

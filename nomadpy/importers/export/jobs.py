@@ -1,7 +1,5 @@
 """Wrap a job in fields that track reads, and parse the parts that all export targets share."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each group becomes a pod template with its Services, ConfigMap, and volume claims.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

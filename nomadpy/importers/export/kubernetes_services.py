@@ -1,7 +1,5 @@
 """Generate Services for exported groups: one per registered service and one per hostname that tasks call."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The registry of export formats."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find the CSI volumes that workloads need, and write their specifications."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from nomadpy.importers.jobs.hcl_text import Block, Verbatim

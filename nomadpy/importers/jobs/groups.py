@@ -1,7 +1,5 @@
 """Generate a `group` block: placement, policies, network, and services."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

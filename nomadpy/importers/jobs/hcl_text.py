@@ -1,7 +1,5 @@
 """Write blocks as HCL in `nomadpy fmt` style, escaping strings so that they round-trip."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ ports gets a node proxy upstream on that address. This allows two services to bo
 placement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Generate job files from workloads, and validate each one the way `job run` and the servers would."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple

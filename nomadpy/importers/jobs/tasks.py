@@ -1,7 +1,5 @@
 """Generate a `task` block for a container, and collect its variable items."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

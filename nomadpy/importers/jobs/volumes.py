@@ -1,7 +1,5 @@
 """Find the host volumes that workloads need, and which volumes must share a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

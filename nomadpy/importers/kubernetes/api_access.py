@@ -1,7 +1,5 @@
 """Find the pods that need the Kubernetes API, from the permissions of their service accounts."""
 
-from __future__ import annotations
-
 from nomadpy.importers.kubernetes.objects import Objects, name_of
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.source import Field

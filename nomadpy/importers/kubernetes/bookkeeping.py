@@ -1,7 +1,5 @@
 """Account for the parts of a manifest that do not change how its pods run, so that the report shows real losses."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.kubernetes.objects import Objects

@@ -1,7 +1,5 @@
 """Import PersistentVolumeClaims: as CSI volumes if the files name their driver, and otherwise as host volumes."""
 
-from __future__ import annotations
-
 import math
 
 from nomadpy.importers.kubernetes.objects import Objects, name_of, quantity

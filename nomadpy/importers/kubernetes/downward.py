@@ -1,7 +1,5 @@
 """The downward API: facts about a pod and its containers, for environment variables and files."""
 
-from __future__ import annotations
-
 import json
 import math
 

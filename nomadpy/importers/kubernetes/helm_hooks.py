@@ -1,7 +1,5 @@
 """Run Helm's hooks on the occasions and in the order that Helm does."""
 
-from __future__ import annotations
-
 from nomadpy.importers.kubernetes.objects import helm_hooks
 from nomadpy.importers.kubernetes.services import Targets
 from nomadpy.importers.model import Wait, Workload

@@ -1,7 +1,5 @@
 """Import the Gateway API's HTTPRoute objects as routes to the endpoints of their services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.importers.blocked_routes import BlockedRoute

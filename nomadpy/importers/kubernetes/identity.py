@@ -1,7 +1,5 @@
 """The names and labels that Kubernetes' controllers give their pods."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Import Ingress objects as routes to the endpoints of their services."""
 
-from __future__ import annotations
-
 import math
 import re
 

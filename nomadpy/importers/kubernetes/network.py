@@ -1,7 +1,5 @@
 """Put pods on the cluster network, where Services have DNS names and only published ports are open on the nodes."""
 
-from __future__ import annotations
-
 from nomadpy.importers.kubernetes.objects import name_of
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.kubernetes.services import Targets

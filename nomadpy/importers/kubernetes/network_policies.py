@@ -4,8 +4,6 @@ Pods reach services by name through the node's proxy, which a job's `network_pol
 allows are also listed in the `proxy` block of each service.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 

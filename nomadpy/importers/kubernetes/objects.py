@@ -1,7 +1,5 @@
 """Index manifest objects by kind and name, and parse their quantities and selectors."""
 
-from __future__ import annotations
-
 import base64
 import math
 import re

@@ -1,7 +1,5 @@
 """Import pod placement: selectors, affinities, and topology spread. Node labels map to node metadata."""
 
-from __future__ import annotations
-
 from nomadpy.importers.kubernetes.objects import selects
 from nomadpy.importers.model import DISTINCT_HOSTS, Group, Rule, one_of
 from nomadpy.importers.source import Field

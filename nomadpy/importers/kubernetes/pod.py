@@ -1,7 +1,5 @@
 """A pod template while it is being imported."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from nomadpy.importers.kubernetes.objects import Objects, data_of

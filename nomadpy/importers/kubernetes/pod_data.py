@@ -1,7 +1,5 @@
 """Import the data that a container gets from other objects: environment variables, files, and volumes."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import Literal

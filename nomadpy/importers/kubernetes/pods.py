@@ -1,7 +1,5 @@
 """Convert a pod spec to a group: containers, ports, resources, and security settings."""
 
-from __future__ import annotations
-
 from nomadpy.importers.docker import grace_period, privileged
 from nomadpy.importers.kubernetes.objects import quantity
 from nomadpy.importers.kubernetes.placement import add_placement

@@ -1,7 +1,5 @@
 """Import what the kubelet runs against a container: its probes and lifecycle hooks."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.check_delay import capped_delay_s

@@ -1,7 +1,5 @@
 """Objects that refer to pods: Service, HorizontalPodAutoscaler and PodDisruptionBudget."""
 
-from __future__ import annotations
-
 import itertools
 import re
 

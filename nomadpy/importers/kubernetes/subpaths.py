@@ -1,7 +1,5 @@
 """Import `subPath` and `subPathExpr`, without moving a deployed workload away from its data."""
 
-from __future__ import annotations
-
 import posixpath
 
 from nomadpy.importers.kubernetes.objects import name_of

@@ -1,7 +1,5 @@
 """Import Kubernetes manifests. Each workload becomes a job with the same name and namespace."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.blocked_routes import refuse_blocked

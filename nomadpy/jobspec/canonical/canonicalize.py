@@ -4,8 +4,6 @@ Takes a job in wire case (decode.py), where a missing key means "unset", and ret
 in validation/job.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

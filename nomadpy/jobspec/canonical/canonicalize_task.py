@@ -3,8 +3,6 @@
 Values are in wire case, as in canonicalize.py.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import Any

@@ -3,8 +3,6 @@
 Source: the recorded canonical forms of a real server; durations are nanoseconds.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.hcl.durations import HOUR, MINUTE

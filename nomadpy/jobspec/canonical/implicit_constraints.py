@@ -3,8 +3,6 @@
 As in Nomad, they are stored with each group so that they appear in `job inspect`, plans, and placement metrics.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.jobspec import vault_paths

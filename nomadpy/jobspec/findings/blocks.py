@@ -1,7 +1,5 @@
 """Walk the blocks of a job as it was submitted, before defaults and implied constraints are added."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Cluster information available to the checks. By default everything is unknown, as when no agent is reachable."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.jobspec.findings.blocks import Block

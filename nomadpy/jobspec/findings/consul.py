@@ -1,7 +1,5 @@
 """Find what a job needs from Consul that no node provides, or that the built-in version lacks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Find the templates whose text comes from whoever dispatches the job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from nomadpy.jobspec.caller_templates import caller_control

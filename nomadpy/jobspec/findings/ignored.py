@@ -1,7 +1,5 @@
 """Find the settings that are accepted for compatibility and have no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

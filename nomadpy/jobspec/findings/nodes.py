@@ -1,7 +1,5 @@
 """Find job requirements that no node meets: drivers, volumes, networks, and attributes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

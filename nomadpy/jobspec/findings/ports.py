@@ -1,7 +1,5 @@
 """Find port labels that the group does not define."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Find runtime variables in fields that cannot resolve them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Run every check on a job."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Find values that are valid but almost certainly not what was meant."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Find templates and secret blocks that will fail or block because of unsupported functions or unreadable variables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Find uses of Vault that will not work: missing blocks, and what the built-in mode cannot serve."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Convert expression values to the API's JSON according to each field's type."""
 
-from __future__ import annotations
-
 import math
 import re
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Errors in block names and labels, worded to match Nomad's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.hcl import expressions as ast

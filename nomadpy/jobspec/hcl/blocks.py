@@ -1,7 +1,5 @@
 """Decode a job file's blocks into the API's JSON according to their schemas, collecting every error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

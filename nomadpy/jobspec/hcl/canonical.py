@@ -3,8 +3,6 @@
 The servers apply more defaults when the job is registered (nomadpy/jobspec/canonical/canonicalize.py).
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable
 from typing import Any

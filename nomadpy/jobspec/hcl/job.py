@@ -1,7 +1,5 @@
 """Parse a job file in HCL, or in HCL's JSON form, into the API's JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

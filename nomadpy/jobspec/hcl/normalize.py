@@ -1,7 +1,5 @@
 """Normalize job file blocks after decoding, before server-side defaults are applied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Schemas that define what each job file block can contain and how it maps to the API's JSON."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Job file variables and locals (`var.NAME` and `local.NAME`), evaluated lazily."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ strings, and []byte is base64. Key presence is preserved because a missing count
 canonicalize.py for defaults and validation/job.py for validation.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import types
@@ -66,7 +64,7 @@ def load_json(body: bytes) -> Any:
         raise InvalidRequestError("json: exceeded max depth") from None
     except msgspec.ValidationError as cause:
         raise InvalidRequestError(f"json: {cause}") from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         text = body.decode("utf-8", "replace")
         with contextlib.suppress(ValueError):
             text = read_text(body)

@@ -3,8 +3,6 @@
 YAML parses 1.10 as a number and `yes` as true, but the intended type depends on the field (file_fields.py).
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterator, Sequence
@@ -275,7 +273,7 @@ class _Yaml:
             return Fields(self._entries(raw, depth), location)
         try:
             value = self._loader.construct_object(raw, deep=True)
-        except (LookupError, AttributeError):
+        except LookupError, AttributeError:
             # PyYAML does not check a value with an explicit tag, such as `!!bool maybe`.
             raise InvalidRequestError(
                 f"{self._name}:{location.line},{location.column}: the value does not match its tag"

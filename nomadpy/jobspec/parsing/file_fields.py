@@ -3,8 +3,6 @@
 Like Nomad's, the API ignores unknown keys. Job files are written by hand, so an unknown key in a file is an error.
 """
 
-from __future__ import annotations
-
 import types
 import typing
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 This runs only on input that the real parser rejected, so it can be slow, but it must not recurse.
 """
 
-from __future__ import annotations
-
 import re
 
 _STRING = re.compile(r'"(?:[^"\\\x00-\x1f]|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*"')

@@ -1,7 +1,5 @@
 """Reject JSON with too many values before parsing it. The parser holds the GIL, so a worker thread would not help."""
 
-from __future__ import annotations
-
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_VALUES = 1_000_000

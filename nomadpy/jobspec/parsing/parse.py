@@ -1,7 +1,5 @@
 """Parse a job file into a job in wire case. Supports both of the API's JSON forms and their YAML equivalents."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -57,7 +55,7 @@ def _json_error_position(text: str) -> str:
         json.loads(text)
     except json.JSONDecodeError as problem:
         return f":{problem.lineno},{problem.colno}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     return ""
 

@@ -1,7 +1,5 @@
 """Suggest the intended job key for a typo or for a key from another orchestrator."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Collection
 

@@ -11,8 +11,6 @@ the first time. Expressions whose minute or hour starts with `*` follow the wall
 An ISO 8601 repeating interval can be used instead of an expression; see repeating_interval.py.
 """
 
-from __future__ import annotations
-
 import calendar
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -290,7 +288,7 @@ def _by_week_day(rule: _Days, length: int, first: int) -> set[int]:
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name or "UTC")
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise CronError(f"unknown time zone {name}") from None
 
 

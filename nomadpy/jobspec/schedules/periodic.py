@@ -1,7 +1,5 @@
 """Compute a periodic job's next launch time."""
 
-from __future__ import annotations
-
 from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import STACK_KEY

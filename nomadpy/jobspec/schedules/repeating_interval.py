@@ -4,8 +4,6 @@ Launch k is the start plus k periods, so no counter is stored and a monthly laun
 Years, months, weeks, and days follow the time zone's calendar; hours, minutes, and seconds are elapsed time.
 """
 
-from __future__ import annotations
-
 import bisect
 import calendar
 import re
@@ -65,7 +63,7 @@ class Repeats(NamedTuple):
                 local = local.replace(year, month + 1, day) + timedelta(number * period.days)
             elapsed = timedelta(seconds=number * period.seconds)
             return int((local.astimezone(UTC) + elapsed).timestamp())
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return _NEVER_S
 
 

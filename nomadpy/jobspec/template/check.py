@@ -4,8 +4,6 @@ Importing this module loads the template engine, which takes about 250 ms, so im
 templates.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import functools
@@ -92,7 +90,7 @@ def check_template(
         )
     except TemplateSyntaxError as error:
         return _syntax_error(error.line, str(error).split(": ", 1)[-1])
-    except (RecursionError, UnicodeError):
+    except RecursionError, UnicodeError:
         return _syntax_error(1, "the template is nested too deeply, or is not valid UTF-8")
     except ValueError:
         return _syntax_error(1, limits.HUGE_NUMBER)

@@ -3,8 +3,6 @@
 The syntax is consul-template's: a name, then `?ns=NAMESPACE`, `@DATACENTER` and `~NEAR`, each optional.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from urllib.parse import parse_qsl

@@ -3,8 +3,6 @@
 The syntax is consul-template's: `path@namespace` for variables and `tag.name?ns=namespace` for services.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal, get_args
 

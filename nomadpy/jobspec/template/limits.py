@@ -1,7 +1,5 @@
 """Resource limits for templates, documented in docs/reference/limits.md."""
 
-from __future__ import annotations
-
 MAX_SOURCE = 1 << 20
 """The maximum template length, in characters."""
 MAX_OUTPUT = 8 << 20

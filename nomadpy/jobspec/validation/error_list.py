@@ -1,7 +1,5 @@
 """Format a list of errors as one message, in the format that Nomad's clients display and scripts match on."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

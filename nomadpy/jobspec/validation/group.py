@@ -1,7 +1,5 @@
 """Validate task groups and their policies."""
 
-from __future__ import annotations
-
 from nomadpy.hcl.durations import format_duration, go_quote
 from nomadpy.jobspec.availability import availability_errors, availability_warnings
 from nomadpy.jobspec.validation.error_list import nested

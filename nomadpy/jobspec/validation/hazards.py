@@ -1,7 +1,5 @@
 """Recognize a database's files, and warn about valid groups that would never finish an update or a start."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

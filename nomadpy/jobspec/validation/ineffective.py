@@ -1,7 +1,5 @@
 """Reject the settings that would have no effect, where a job relies on them to limit what it does or who reaches it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.hcl.durations import go_quote

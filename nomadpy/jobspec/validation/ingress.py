@@ -1,7 +1,5 @@
 """Validate the `ingress` blocks of services."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

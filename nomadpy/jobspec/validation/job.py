@@ -4,8 +4,6 @@ Returns error messages, with nested errors already formatted as the API shows th
 state, such as whether the namespace or node pool exists, are checked elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from urllib.parse import quote
 

@@ -3,8 +3,6 @@
 docs/reference/limits.md lists them. Jobs stored by an earlier release are not rechecked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

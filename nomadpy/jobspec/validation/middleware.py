@@ -3,8 +3,6 @@
 Errors never quote header values or password hashes.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Validate the networks and ports of a group and its tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.hcl.durations import go_quote

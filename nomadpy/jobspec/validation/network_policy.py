@@ -1,7 +1,5 @@
 """Validate a job's `network_policy` block."""
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv4Network
 

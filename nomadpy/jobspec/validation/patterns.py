@@ -1,7 +1,5 @@
 """Validate version constraints and names in a job."""
 
-from __future__ import annotations
-
 import re
 
 _CLAUSE = re.compile(

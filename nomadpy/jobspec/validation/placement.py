@@ -1,7 +1,5 @@
 """Validate constraints, affinities and spreads."""
 
-from __future__ import annotations
-
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation import patterns
 from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread

@@ -1,7 +1,5 @@
 """Validate the `proxy` blocks of services."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.hcl.durations import format_duration, go_quote

@@ -1,7 +1,5 @@
 """Validate services and their checks, in groups and in tasks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Validate tasks and the blocks inside them."""
 
-from __future__ import annotations
-
 import posixpath
 
 from nomadpy.hcl.durations import format_duration, go_quote

@@ -1,7 +1,5 @@
 """Decide whether a job would run two writers on files that allow only one. Pure."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The endpoints build the API representation of tokens, which has formatted times and role names.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

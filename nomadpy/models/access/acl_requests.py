@@ -1,7 +1,5 @@
 """ACL request and response bodies, and the RPC requests that carry them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

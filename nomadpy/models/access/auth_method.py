@@ -3,8 +3,6 @@
 These rows include secrets. The endpoints in server/organizations/login/ build the API representation.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Duration, Time, Wire

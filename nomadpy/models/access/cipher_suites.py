@@ -1,7 +1,5 @@
 """Translate `tls.tls_cipher_suites` from Go's names to OpenSSL's."""
 
-from __future__ import annotations
-
 import re
 
 _SUPPORTED = {

@@ -1,7 +1,5 @@
 """Grants: each lets the Docker tasks of one stack use one thing that nodes deny by default."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Admission policies. They use the API of Nomad's Sentinel policies, but are written in CEL."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire
 
 SUBMIT_JOB = "submit-job"

@@ -1,7 +1,5 @@
 """Namespaces and their rules."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.base import Wire, always

@@ -6,8 +6,6 @@ As a result, the RPC port never accepts a task certificate.
 The root key never appears in an HTTP response or a log, and its repr hides the secrets.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

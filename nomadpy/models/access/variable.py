@@ -4,8 +4,6 @@ The log and the state hold `StoredVariable`, whose items are ciphertext. `Variab
 the items.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Wire, always

@@ -1,7 +1,5 @@
 """Allocations: instances of a task group on a node, with their desired and actual state."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always

@@ -1,7 +1,5 @@
 """The exec commands that the Docker driver handles itself."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

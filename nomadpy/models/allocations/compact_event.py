@@ -7,8 +7,6 @@ msgspec encodes a dataclass by reading its attributes, so this class declares th
 a `TaskEvent`. Decoding always produces a `TaskEvent`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from operator import attrgetter
 from typing import Any, cast

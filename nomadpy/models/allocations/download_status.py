@@ -3,8 +3,6 @@
 Downloads have their own timeouts, which the client enforces, so they do not count against health or progress deadlines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState

@@ -1,7 +1,5 @@
 """Exclusive resources of a node: host ports, reserved cores, whole devices, volumes with a single writer."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.host_volume import (

@@ -4,8 +4,6 @@ A replacement starts after its predecessors have exited, and inherits their ephe
 `previous_allocation` links, up to the first allocation that started a task, because that one completed its own handover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.models.allocations import interruptions

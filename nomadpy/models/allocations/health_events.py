@@ -1,7 +1,5 @@
 """The task events with which clients report check results that servers act on."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 
 IMAGE_CHECK = "Image health check "

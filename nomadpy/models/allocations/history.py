@@ -1,7 +1,5 @@
 """Sort ended batch allocations by the job that owns their runs, so that the latest few can be read without the rest."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from nomadpy.models.allocations.allocation import Allocation

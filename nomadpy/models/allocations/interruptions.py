@@ -1,7 +1,5 @@
 """The values of a group's `on_interruption`, and how an allocation shows that it was interrupted."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import find_group
 

@@ -1,7 +1,5 @@
 """The lease under which an allocation with `disconnect.stop_on_client_after`, or a volume that can fail over, runs."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation

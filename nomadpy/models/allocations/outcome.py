@@ -1,7 +1,5 @@
 """Whether a batch allocation did its work, and if not, why. Run results store these descriptions."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -1,7 +1,5 @@
 """Decide whether an allocation is serving, so that operations can stop the ones that are not first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from nomadpy.models.allocations.allocation import Allocation, TaskState

@@ -4,8 +4,6 @@ A task may use more memory than its new limit for any length of time. So its all
 new sizes, in the node's capacity and in quotas, until the client reports that every task has its new limits.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation

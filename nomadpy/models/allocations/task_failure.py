@@ -3,8 +3,6 @@
 Descriptions never include task output, because they are stored and sent to webhooks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

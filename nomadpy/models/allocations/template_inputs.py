@@ -1,7 +1,5 @@
 """The task event with which a client reports changed inputs of a template that has `change_mode = "deploy"`."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.task import Task

@@ -3,8 +3,6 @@
 The status sets are in statuses.py.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.statuses import CLIENT_TERMINAL, DESIRED_TERMINAL
 

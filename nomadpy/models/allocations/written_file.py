@@ -1,7 +1,5 @@
 """A mounted file that a service has changed, and the variable that keeps it until it moves to a volume."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -3,8 +3,6 @@
 Times are Unix nanoseconds.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.base import Wire

@@ -1,7 +1,5 @@
 """Resource recommendations, and the usage history that the servers base them on."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

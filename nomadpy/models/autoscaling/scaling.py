@@ -1,7 +1,5 @@
 """Scaling policies and scaling events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.base import Wire, always

@@ -1,7 +1,5 @@
 """Base classes and shared types for RPC requests and replies."""
 
-from __future__ import annotations
-
 from nomadpy.models.envelope import QueryOptions, Shown, WriteOptions
 
 

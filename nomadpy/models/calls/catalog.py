@@ -1,7 +1,5 @@
 """Requests that change Consul's view of the catalog."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 

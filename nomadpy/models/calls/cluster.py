@@ -1,7 +1,5 @@
 """Operator requests about nodes, pools, volumes, namespaces, quotas and settings."""
 
-from __future__ import annotations
-
 from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.calls.base import Call

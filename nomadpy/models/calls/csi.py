@@ -1,7 +1,5 @@
 """Requests and replies for CSI volumes. Fields named `payload` or `secrets` are never logged."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.calls.base import Call, Read, Write

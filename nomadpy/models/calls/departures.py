@@ -1,7 +1,5 @@
 """The call with which nodes learn which instances are gone, so that they can reset the connections to them."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 

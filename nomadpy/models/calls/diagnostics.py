@@ -1,7 +1,5 @@
 """Requests for logs, profiles, events and injected faults."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.faults import NodeFault

@@ -1,7 +1,5 @@
 """Calls from clients to servers: registration, heartbeats and allocations."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions

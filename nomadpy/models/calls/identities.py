@@ -1,7 +1,5 @@
 """Calls that check tokens and sign the identities of nodes and tasks."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.calls.base import Call

@@ -1,7 +1,5 @@
 """Requests and replies for cluster images."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.image_pins import TagQuery

@@ -1,7 +1,5 @@
 """Requests and stream messages of `job logs`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

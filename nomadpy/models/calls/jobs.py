@@ -1,7 +1,5 @@
 """Requests that change jobs, deployments and evaluations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.calls.base import Call

@@ -1,7 +1,5 @@
 """Requests and replies for the KV store and sessions."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.consul.kv import KVOperation
 from nomadpy.models.consul.sessions import DEFAULT_LOCK_DELAY_NS, NODE_CHECK

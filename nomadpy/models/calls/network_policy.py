@@ -1,7 +1,5 @@
 """Calls between clients and servers for network policy and virtual addresses."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.network.perimeter import Perimeter

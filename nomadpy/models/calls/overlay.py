@@ -1,7 +1,5 @@
 """Requests and replies of the cluster network."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint, NodeSubnet

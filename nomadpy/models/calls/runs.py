@@ -1,7 +1,5 @@
 """Requests about runs, from callers and from the nodes of warm workers."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.images import Blob

@@ -1,7 +1,5 @@
 """Calls between the servers of one region."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.calls.from_agents import (
     ServerAddress,

@@ -1,7 +1,5 @@
 """Requests about faults on services."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.faults import ServiceFaultSpec, StoredFault

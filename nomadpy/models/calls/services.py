@@ -1,7 +1,5 @@
 """Calls from clients about services: registrations, traffic and proxy tables."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.service import ReportedService

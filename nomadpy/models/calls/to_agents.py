@@ -1,7 +1,5 @@
 """Calls to the client that has an allocation or a host volume."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import Call
 
 

@@ -1,7 +1,5 @@
 """The request that writes a variable, and its reply."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions

@@ -1,7 +1,5 @@
 """Requests between the servers and a node about its volumes' backups."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.access.variable import Sealed

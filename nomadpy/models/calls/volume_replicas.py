@@ -3,8 +3,6 @@
 Each request is idempotent, and is answered within about 20 seconds. The leader repeats it until the reply says `done`.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.calls.base import Call

@@ -1,7 +1,5 @@
 """An agent's reports about its schedulers and its host."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Time, Wire

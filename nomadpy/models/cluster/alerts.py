@@ -1,7 +1,5 @@
 """Alerts, the channels that are notified of them, and silences. Times are Unix nanoseconds."""
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Requests about the cluster's backup policy."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The cluster's backup policy: where backups go, when they run, and how they have fared. Times are Unix nanoseconds."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from msgspec import UNSET, UnsetType

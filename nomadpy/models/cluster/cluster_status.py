@@ -1,7 +1,5 @@
 """The cluster's lifecycle status: versions, upgrade finalization, certificate expiry, and backups."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Time, Wire, always

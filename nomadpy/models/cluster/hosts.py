@@ -1,7 +1,5 @@
 """The cluster's hosts, as maintenance commands and `doctor` see them."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire, always
 
 

@@ -3,8 +3,6 @@
 A token's secret is shown only once. The state stores its digest.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The machine that an agent runs on. A copy of a host's disk has the same IDs and keys, so only this tells them apart."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.models.calls.base import Call

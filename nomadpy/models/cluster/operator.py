@@ -1,7 +1,5 @@
 """Cluster-wide settings and the health of the servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Messages between federated regions, and the state that servers keep about them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.acl import Policy, Role, Token

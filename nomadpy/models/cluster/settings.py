@@ -1,7 +1,5 @@
 """Settings that `cluster set` stores for all agents."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.variable import Sealed

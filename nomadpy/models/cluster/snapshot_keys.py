@@ -1,7 +1,5 @@
 """The keys that encrypt saved snapshots. Each is an age identity."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire, always
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions

@@ -4,8 +4,6 @@ An agent is identified by its public key, which stays the same when its certific
 digests (pki/certificate_ids.py), serial numbers are lowercase hexadecimal, and certificates are PEM.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """What the catalog stores for Consul's view, beyond the service registrations that Nomad's view shows."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 The log and the state hold only ciphertext. Structs that hold plaintext leave it out of their repr.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Calls with which a client runs the HTTP and TCP checks of the external services on its node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.calls.base import Call

@@ -1,7 +1,5 @@
 """Consul sessions, which own KV locks and end when their TTL, node or health checks fail."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

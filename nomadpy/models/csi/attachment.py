@@ -6,8 +6,6 @@
 Each state is recorded before the controller is called, so in every state except `waiting` the storage may be attached.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.base import Wire

@@ -1,7 +1,5 @@
 """Convert access modes and mount options to the CSI specification's `VolumeCapability` message."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """CSI plugins. A plugin has no row of its own: it is the set of tasks that nodes report under one plugin ID."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """CSI volumes, as the API shows them and as the state stores them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

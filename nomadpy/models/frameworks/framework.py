@@ -1,7 +1,5 @@
 """Frameworks, which are external schedulers that launch tasks on offered resources, and their roles and tasks."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.job import Job
 

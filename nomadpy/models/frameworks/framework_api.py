@@ -1,7 +1,5 @@
 """The framework and executor API: offers, events, request bodies and replies."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire, always
 from nomadpy.models.frameworks.framework import ZERO, Framework, FrameworkRole, Size, TaskStatus
 from nomadpy.models.jobs.job import TaskGroup

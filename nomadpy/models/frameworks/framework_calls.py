@@ -1,7 +1,5 @@
 """RPC requests for frameworks and executors. `id` is the framework, and `body` is the HTTP request body."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.calls import Write

@@ -1,7 +1,5 @@
 """Constraints, affinities and spreads of jobs."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire
 
 

@@ -1,7 +1,5 @@
 """What a job waits for before it is placed; an extension of Nomad's evaluations and plans."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.models.base import Wire

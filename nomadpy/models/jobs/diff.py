@@ -1,7 +1,5 @@
 """The structural diff between two jobs, as shown by `job plan`."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire
 
 

@@ -1,7 +1,5 @@
 """Job health, an extension to Nomad's API: whether a job works, and why not. server/workloads/health/ computes it."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Wire

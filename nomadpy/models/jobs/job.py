@@ -1,7 +1,5 @@
 """Jobs, task groups and their policies."""
 
-from __future__ import annotations
-
 from types import NoneType
 
 import msgspec

@@ -1,7 +1,5 @@
 """The job dependency graph and dispatch queues. This is an extension to Nomad's API."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.health import JobHealth
 

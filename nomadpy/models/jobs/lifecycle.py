@@ -1,7 +1,5 @@
 """When a task runs relative to the main tasks of its group."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire
 
 START_AFTER = "nomadpy_start_after"

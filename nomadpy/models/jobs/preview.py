@@ -3,8 +3,6 @@
 Its name prefixes those of its jobs, volumes and variables, and ends in a digest to avoid collisions with other stacks.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

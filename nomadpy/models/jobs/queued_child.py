@@ -1,7 +1,5 @@
 """The queue entry of a dispatched or periodic child job whose parent limits concurrency."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import always

@@ -1,7 +1,5 @@
 """How long a stopping allocation may go on serving the requests that it has already received."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import TaskGroup
 from nomadpy.models.jobs.service import Service
 from nomadpy.models.network.ingress import has_routing_tags

@@ -1,7 +1,5 @@
 """The `resize` setting, which lets a running task take a new CPU and memory size without a restart."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

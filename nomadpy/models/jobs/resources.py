@@ -1,7 +1,5 @@
 """Requested and allocated resources: CPU in MHz, memory and disk in MiB, ports, devices, NUMA."""
 
-from __future__ import annotations
-
 from types import NoneType
 
 import msgspec

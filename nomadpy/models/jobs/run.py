@@ -3,8 +3,6 @@
 Times are Unix nanoseconds by the leader's clock, or 0.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.run_files import RunFile
 

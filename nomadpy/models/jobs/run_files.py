@@ -1,7 +1,5 @@
 """The files of a run, what a client reports about a finished allocation, and their limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.base import Wire

@@ -1,7 +1,5 @@
 """Select what a run has produced: pieces of its stdout, and outputs that become the inputs of another run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from urllib.parse import quote

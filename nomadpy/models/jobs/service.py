@@ -1,7 +1,5 @@
 """Service and check definitions, and registrations of the built-in provider."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

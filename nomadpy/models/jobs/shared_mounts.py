@@ -1,7 +1,5 @@
 """The task metadata that records which mounts may have several writers. Updates, one-off commands and scaling follow it."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Tasks: one program of a task group, with its driver, resources and limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.autoscaling.scaling import ScalingPolicy

@@ -1,7 +1,5 @@
 """The blocks inside a task."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Warm workers: allocations that stay alive and get the runs of their parent job as HTTP requests."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.base import Wire

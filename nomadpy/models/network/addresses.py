@@ -1,7 +1,5 @@
 """Parse the IP addresses that jobs register."""
 
-from __future__ import annotations
-
 import functools
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 

@@ -1,7 +1,5 @@
 """Certificates for ingress host names. Private keys are stored encrypted, and only clients receive them."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import msgspec

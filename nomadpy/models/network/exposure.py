@@ -1,7 +1,5 @@
 """What machines outside the cluster can reach, and the hosts' reports that the list is built from."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Wire

@@ -1,7 +1,5 @@
 """The `ingress` block of a service, and the routes that the servers build from it."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

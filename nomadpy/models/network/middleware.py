@@ -1,7 +1,5 @@
 """The `middleware` blocks of an ingress route."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """The cluster network: its settings, and the subnet and tunnel endpoint of each node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import IPv4Network
 from typing import Literal

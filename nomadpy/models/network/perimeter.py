@@ -1,7 +1,5 @@
 """The perimeter: the task ports that a node closes to machines outside the cluster."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import msgspec

@@ -1,7 +1,5 @@
 """Network policy: a job's block, the endpoints that it applies to, and the rule that decides a connection. Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Wire

@@ -1,7 +1,5 @@
 """Reduce the paths of requests, which strangers choose, to short and harmless groups. Pure."""
 
-from __future__ import annotations
-
 import functools
 import re
 

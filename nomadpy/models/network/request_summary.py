@@ -1,7 +1,5 @@
 """Summaries of ingress requests, which can be added up across intervals and nodes."""
 
-from __future__ import annotations
-
 import heapq
 import math
 

@@ -1,7 +1,5 @@
 """Ingress requests and their figures: RPC messages and API responses."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import Wire

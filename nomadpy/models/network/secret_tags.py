@@ -3,8 +3,6 @@
 Any other tag stays public, because service discovery selects instances by their tags.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

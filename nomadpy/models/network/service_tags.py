@@ -1,7 +1,5 @@
 """The service tags and metadata that change a job's network behavior, mostly to match that of an imported job's source."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """What a project has on a host from running there under Docker Compose."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Compare the times that an application's volumes would be recovered to."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 The report is a node attribute, so servers of every version store it.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Device attributes, which are typed and may have a unit: `11264 MiB`, `1.5 GHz`, `true`, `Turing`."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A node drain's progress. This is an extension to Nomad's API."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire
 
 

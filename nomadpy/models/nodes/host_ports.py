@@ -3,8 +3,6 @@
 A node reports its agent's ports in one attribute, such as `http=0.0.0.0:4646,ingress=0.0.0.0:443,dns=bridge:53`.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Dynamic host volumes, claims of sticky volumes, and volume requests of task groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Nodes: a client's resources, drivers, drain state and node pool."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always

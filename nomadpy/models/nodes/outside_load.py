@@ -3,8 +3,6 @@
 agent/node/outside_load.py measures it, and scheduler/placement/outside_load.py applies it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.models.nodes.node import Node, pressure_of

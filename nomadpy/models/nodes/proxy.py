@@ -4,8 +4,6 @@ Servers build it from jobs and registrations, and clients pass it to their proxy
 keep its imports small.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Measured resource usage of hosts, allocations and tasks; file listings of allocations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.base import ZERO_TIME, Time, Wire, always

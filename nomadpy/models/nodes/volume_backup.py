@@ -1,7 +1,5 @@
 """Backups of host volumes, and the operations that back up, restore and move them."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Literal
 

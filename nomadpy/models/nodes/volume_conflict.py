@@ -1,7 +1,5 @@
 """A conflict: a volume's directory lacks writes that exist elsewhere. Times are Unix nanoseconds."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

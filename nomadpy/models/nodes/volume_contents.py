@@ -1,7 +1,5 @@
 """What a node can tell about the files in a volume, without revealing their names or contents."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from typing import Literal

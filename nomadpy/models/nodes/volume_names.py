@@ -1,7 +1,5 @@
 """The keys of a node's host volumes. A key is the volume's name, or NAMESPACE/NAME if namespaces share a name on that node."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 

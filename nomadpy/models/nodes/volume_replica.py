@@ -1,7 +1,5 @@
 """Replicas of host volumes: periodic, point-in-time copies on another node."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.base import Duration, Wire

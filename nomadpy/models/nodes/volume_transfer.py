@@ -1,7 +1,5 @@
 """Requests to copy data into a volume or out of it, and the events that a node reports during the copy."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.base import Wire

@@ -1,7 +1,5 @@
 """The node attributes in which a client reports each host volume's usage and how its size is enforced."""
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
 

@@ -1,7 +1,5 @@
 """Compare a quota's limits with current and requested usage."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 A limit of 0 or None is unlimited, and a negative limit allows nothing.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.base import Wire, always

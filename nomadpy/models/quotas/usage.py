@@ -4,8 +4,6 @@ An allocation counts its peak concurrent usage, as it does on its node. A task w
 Devices and cores are summed over all tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from nomadpy.models.allocations.exclusive_resources import WHOLE_DEVICE

@@ -1,7 +1,5 @@
 """Deployments: the progress of a rolling update."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always
 
 

@@ -3,8 +3,6 @@
 A group's clock starts when its first allocation is placed, restarts whenever one becomes healthy, and pauses during downloads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models import gotime

@@ -1,7 +1,5 @@
 """Evaluations: requests for the scheduler to reconcile a job."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import AllocationMetric
 from nomadpy.models.base import ZERO_TIME, Duration, Time, Wire, always
 from nomadpy.models.jobs.dependency_wait import Wait

@@ -1,7 +1,5 @@
 """Explanations of placements and of failed placements, an extension of Nomad's API."""
 
-from __future__ import annotations
-
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.dependency_wait import Wait
 

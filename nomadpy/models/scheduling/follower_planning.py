@@ -1,7 +1,5 @@
 """The messages with which the leader delegates scheduling to a follower."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.scheduling.evaluation import Evaluation

@@ -1,7 +1,5 @@
 """Plans: the placements and stops that a scheduling pass proposes, and the plan applier's result."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation

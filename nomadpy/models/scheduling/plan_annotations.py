@@ -1,7 +1,5 @@
 """Plan annotations: what a plan would do to each group, for `job plan` and evaluations."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.base import Wire
 

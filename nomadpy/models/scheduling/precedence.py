@@ -4,8 +4,6 @@ Services of every namespace come first. Batch jobs are compared only within thei
 cannot starve another team.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 KEPT_ROOM = "capacity kept for a waiting service or a higher priority"

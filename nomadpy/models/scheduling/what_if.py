@@ -1,7 +1,5 @@
 """Simulated changes and rebalancing proposals, extensions of Nomad's API."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.allocations.allocation import Allocation, AllocationMetric

@@ -1,7 +1,5 @@
 """The requests of the RPC methods for releases."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls import JobScale, JobWrite
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions

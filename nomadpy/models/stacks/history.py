@@ -1,7 +1,5 @@
 """The list of releases in a stack's record, which the servers and every version of the CLI share."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Collection, Mapping

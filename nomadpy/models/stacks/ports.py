@@ -1,7 +1,5 @@
 """What is known about the ports that a Compose service declares."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """A release: one deployment of a stack, which the leader carries out. server/applications/releases/ has its rules."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

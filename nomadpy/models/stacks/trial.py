@@ -1,7 +1,5 @@
 """A trial: the checks that a service's new instances must pass while its old ones still serve."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from nomadpy.models.base import Wire

@@ -4,8 +4,6 @@ They are variables because they are encrypted, and because earlier versions of t
 where tokens that deploy secrets already have access.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 RECORD_PREFIX = "nomad/jobs/~stack-"

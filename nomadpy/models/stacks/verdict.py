@@ -1,7 +1,5 @@
 """Decide from a job's health whether deploying it succeeded. Pure: times are inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The steps of `cluster address` on the host itself."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError
 from nomadpy.provisioning.local import service
 from nomadpy.provisioning.local.files import write

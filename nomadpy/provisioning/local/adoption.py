@@ -4,8 +4,6 @@ The existing files are never modified. One generated file that sorts last adds T
 reused only if it holds no Nomad state: the formats differ, and Nomad needs its files for a rollback.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Write a host's files atomically, so that an interrupted command can be rerun."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The steps of `cluster init`. Each one checks what already exists, so an interrupted run can be repeated."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

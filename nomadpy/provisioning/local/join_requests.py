@@ -4,8 +4,6 @@ The first request is unauthenticated and carries no data: it fetches the CA cert
 after that certificate matches the token's fingerprint and a server has authenticated with it.
 """
 
-from __future__ import annotations
-
 import email.utils
 import http.client
 import json

@@ -4,8 +4,6 @@ A member that cannot reach its cluster enrolls again: it gets a new certificate 
 keeps its configuration, its node ID and its tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path
@@ -196,7 +194,7 @@ def _trusts(ca_file: Path, token: JoinText) -> bool:
     """Return whether the file contains the CA that the token pins."""
     try:
         certificates = x509.load_pem_x509_certificates(ca_file.read_bytes())
-    except (FileNotFoundError, ValueError, x509.InvalidVersion):
+    except FileNotFoundError, ValueError, x509.InvalidVersion:
         return False
     return any(
         certificate.fingerprint(hashes.SHA256()) == token.authority for certificate in certificates

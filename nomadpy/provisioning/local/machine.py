@@ -4,8 +4,6 @@ The generated file is short on purpose. The agent loads every file in the direct
 in files that no command touches.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path

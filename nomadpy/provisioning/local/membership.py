@@ -1,7 +1,5 @@
 """Inspect a host's existing membership, start its agent, and wait until it is ready."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Callable, Sequence
@@ -216,7 +214,7 @@ def _has_expired(certificate: Path) -> bool:
 
     try:
         parsed = x509.load_pem_x509_certificate(certificate.read_bytes())
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return True
     return parsed.not_valid_after_utc.timestamp() < SystemClock.now_ns() / 1e9
 

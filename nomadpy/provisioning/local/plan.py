@@ -4,8 +4,6 @@ A rerun never discards a setting. A generated file that nobody has edited is reg
 flags that were passed; an edited one is left as it is.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping, Sequence
 from pathlib import Path

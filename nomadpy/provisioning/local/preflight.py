@@ -1,7 +1,5 @@
 """The host checks that `cluster init` and `cluster join` run before they start an agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.config.addresses import split_host_port

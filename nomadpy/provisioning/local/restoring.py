@@ -1,7 +1,5 @@
 """Read what `cluster init -restore` needs from a snapshot before a server exists, and upload the snapshot afterward."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Start and stop this host's agent, as a systemd service or as a background process."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

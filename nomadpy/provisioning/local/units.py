@@ -3,8 +3,6 @@
 config/nomadpy-server.service and config/nomadpy-agent.service are copies for manual installations.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What setup knows about each host, and about the paths between them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Choose each host's cluster address, tunnel settings and firewall rules from the measurements. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.config.addresses import is_ip

@@ -1,7 +1,5 @@
 """Survey hosts, and have them probe each other."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

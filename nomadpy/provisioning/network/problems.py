@@ -3,8 +3,6 @@
 A check fails only if the setup cannot work, or would send traffic through NAT without encryption. The rest are warnings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from nomadpy.doctor.findings import Finding

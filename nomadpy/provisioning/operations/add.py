@@ -1,7 +1,5 @@
 """Join hosts to a cluster, or give clients the server role."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass

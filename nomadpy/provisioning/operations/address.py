@@ -1,7 +1,5 @@
 """Check a member's new address from the other hosts, and then switch to it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

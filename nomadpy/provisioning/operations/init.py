@@ -1,7 +1,5 @@
 """Create a cluster on one or more hosts, and save a context for it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

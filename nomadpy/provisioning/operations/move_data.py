@@ -1,7 +1,5 @@
 """Move one host's data directory to another disk. The cluster prepares for it as for a reboot."""
 
-from __future__ import annotations
-
 import posixpath
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Reboot one host at a time, and continue only when the cluster has recovered."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import time
@@ -344,7 +342,7 @@ class Reboot(HostRestart[RebootOptions]):
             try:
                 host = self.hosts.of(row.host)
                 self._cycle(host, partial(self._restart, host, host.call("check_boot")))
-            except (CliError, KeyboardInterrupt):
+            except CliError, KeyboardInterrupt:
                 self.progress.warn(
                     f"Stopped after {done} of {len(names)} hosts. To continue, rerun this command for: {shlex.join(names[done:])}"
                 )

@@ -1,7 +1,5 @@
 """Make the surviving servers a cluster after a lost quorum, and recover the lost hosts' volumes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Take a host out of the cluster without losing quorum or data."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Bring agents back after a distribution upgrade has replaced their Python. It needs no API, because all may be down."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Recover a dead host's volumes, revoke it, and add another host with its roles."""
 
-from __future__ import annotations
-
 import dataclasses
 import shlex
 from collections.abc import Sequence
@@ -175,7 +173,7 @@ class Replace(ClusterOperation[ReplaceOptions]):
             for client, database in lost.databases:
                 scale(client, database, database.members, member_runner(client))
             repair_context(self.client, new)
-        except (CliError, KeyboardInterrupt):
+        except CliError, KeyboardInterrupt:
             flags = HostSettings(dc=self._settings.dc, raw_exec=self._settings.raw_exec).flags
             arguments = shlex.join([*flags, old.name, new.destination])
             self.progress.warn(

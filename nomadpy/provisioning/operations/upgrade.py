@@ -1,7 +1,5 @@
 """Switch one host at a time to another version."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath

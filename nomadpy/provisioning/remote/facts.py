@@ -1,7 +1,5 @@
 """What the `inspect` operation reports about a host."""
 
-from __future__ import annotations
-
 from pathlib import PurePosixPath
 
 import msgspec

@@ -1,7 +1,5 @@
 """Close the members' firewalls to addresses that have left the cluster. A provider soon gives them to someone else."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from nomadpy.api_client.client import Client

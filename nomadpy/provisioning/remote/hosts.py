@@ -1,7 +1,5 @@
 """Connect to hosts, and install a version on them."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import shlex

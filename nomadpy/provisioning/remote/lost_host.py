@@ -1,7 +1,5 @@
 """Confirm that a host is dead, recover its volumes, and revoke it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

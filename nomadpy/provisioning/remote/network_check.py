@@ -1,7 +1,5 @@
 """Run the checks that come before a plan, report their results, and apply the addresses that they chose."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

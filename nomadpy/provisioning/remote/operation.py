@@ -1,7 +1,5 @@
 """The life cycle of an operation over SSH: its connections, its lock, and its waits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field

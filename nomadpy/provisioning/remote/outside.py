@@ -1,7 +1,5 @@
 """Find what refers to a cluster's hosts from outside, and so does not follow a change: DNS records and shared contexts."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.api_client.client import Client

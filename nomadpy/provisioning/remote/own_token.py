@@ -1,7 +1,5 @@
 """Give this machine a management token of its own, which can be revoked without affecting anyone else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """The one rule for when a host operation may stop a server: all the others that the quorum depends on are healthy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Save and move the contexts through which this machine reaches a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Check the servers' health and fault tolerance, and move leadership away from one that is about to stop."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The choices that a host is set up with."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Plan a new host's installation, and run the local setup command on it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Contents are durable after `AppendFile.sync`, and names after `sync_directory`. Every method can raise OSError.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Protocol
 

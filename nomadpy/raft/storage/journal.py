@@ -23,8 +23,6 @@ together. If each discarded its log, the state would be lost even though every d
     synced   = b"NRSY" u32 crc32c(the rest) u64 segment u64 bytes of it
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import struct

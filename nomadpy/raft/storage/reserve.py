@@ -5,8 +5,6 @@ spare files, which are deleted one at a time when a vote or a new segment needs 
 data and changes no file's size, so the log's format is unaffected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -8,8 +8,6 @@ The name contains index and term. So a newer snapshot never replaces an older fi
 begun continues to read its file.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable, Iterator

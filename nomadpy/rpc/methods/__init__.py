@@ -1,7 +1,5 @@
 """All RPC methods, in one module per subject. For example, `jobs.LIST` is "Job.List" on the wire."""
 
-from __future__ import annotations
-
 import pkgutil
 from importlib import import_module
 from typing import Any

@@ -1,7 +1,5 @@
 """ACL.Identify: lets clients resolve their callers' tokens."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.method import AGENTS, Method
 

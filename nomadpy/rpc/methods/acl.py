@@ -3,8 +3,6 @@
 Methods without `needs` do their own checks, because everyone can read their own token, policies and roles.
 """
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.access import acl_requests
 from nomadpy.rpc.authorization import open_to_all

@@ -1,7 +1,5 @@
 """Alerts.*: the cluster's problems, notification channels and silences."""
 
-from __future__ import annotations
-
 from nomadpy.acl.missing_permission import refusal
 from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.models import calls

@@ -1,7 +1,5 @@
 """Alloc.*: allocations, and the certificates and identities of their tasks."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import in_listed_namespaces, of_alloc
 from nomadpy.rpc.method import AGENTS, Method, read, write

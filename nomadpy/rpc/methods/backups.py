@@ -1,7 +1,5 @@
 """Backup.*: the cluster's backup policy."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster.backup_calls import (
     Authorization,

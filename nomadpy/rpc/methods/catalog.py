@@ -4,8 +4,6 @@ Names resolve in `options.namespace` first, then in the namespaces that are shar
 `options.filter`, and the flags `dc`, `tag`, `passing` and `node-meta`. The values of a repeated flag are joined with newlines.
 """
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.consul.probes import NodeProbes, ProbeReport
 from nomadpy.models.envelope import Answer

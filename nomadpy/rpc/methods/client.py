@@ -1,7 +1,5 @@
 """Client.*, ClientAlloc.* and FS.*: methods served by the client that owns a node or an allocation."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.calls import volume_backups as backups
 from nomadpy.models.calls import volume_replicas as replicas

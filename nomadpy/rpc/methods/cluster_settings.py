@@ -1,7 +1,5 @@
 """The settings that `cluster set` changes, and the grants that are stored with them."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.access.grant import (
     NodeGrants,

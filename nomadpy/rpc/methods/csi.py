@@ -1,7 +1,5 @@
 """CSIVolume.*, CSIPlugin.* and ClientCSI.*: CSI volumes, their snapshots, and storage plugins."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import Needs, in_listed_namespaces, with_plugins

@@ -1,7 +1,5 @@
 """Deployment.*: deployments."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import in_listed_namespaces, of_deployment, on_deployment
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """Eval.*: evaluations."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import in_listed_namespaces, of_evaluation
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """Event.*: the event stream."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import of_topics
 from nomadpy.rpc.method import StreamMethod

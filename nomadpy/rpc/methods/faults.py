@@ -1,7 +1,5 @@
 """Inject, list and stop temporary faults on servers, clients and services."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.calls.service_faults import (

@@ -1,7 +1,5 @@
 """Framework.* and Executor.*: two-level scheduling. Offers and streams exist only on the leader, so it serves reads too."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.frameworks import framework_calls
 from nomadpy.rpc.authorization import Capability, in_listed_namespaces, of_launched_tasks

@@ -1,7 +1,5 @@
 """HostVolume.* and TaskGroupHostVolumeClaim.*: dynamic host volumes, and the claims of sticky ones."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from nomadpy.models import calls

@@ -1,7 +1,5 @@
 """Image.* and ClientImage.*: container images that are stored in the cluster."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.calls import images
 from nomadpy.models.envelope import Answer

@@ -1,7 +1,5 @@
 """Agent.* and Client.*: debug information about a server or client."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.method import Method, StreamMethod, on_node, stream_on_node

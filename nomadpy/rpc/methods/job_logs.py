@@ -1,7 +1,5 @@
 """Job.Logs and ClientLogs.Search: read a job's logs from every client."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.job_logs import JobLogsRead, NodeLogsRead
 from nomadpy.rpc.authorization import of_job_runs
 from nomadpy.rpc.method import SERVERS, StreamMethod

@@ -1,7 +1,5 @@
 """Sentinel.*: admission policies."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.method import read, write
 

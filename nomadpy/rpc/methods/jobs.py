@@ -1,7 +1,5 @@
 """Job.*: jobs and their versions."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster.regions import CheckedCopy
 from nomadpy.rpc.authorization import (

@@ -1,7 +1,5 @@
 """Cluster.*: the cluster CA, join tokens, joining hosts and certificate renewal."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster import joining
 from nomadpy.rpc.authorization import open_to_all

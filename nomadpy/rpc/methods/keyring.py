@@ -1,7 +1,5 @@
 """Keyring.*: root keys."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import open_to_all
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """KV.* and Session.*: the built-in Consul's KV store and sessions. Bodies are Consul's JSON."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.kv_authorization import (
     of_read_keys,

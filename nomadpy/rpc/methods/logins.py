@@ -3,8 +3,6 @@
 Listing auth methods and logging in require no token.
 """
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.access import login
 from nomadpy.rpc.authorization import open_to_all

@@ -1,7 +1,5 @@
 """The calls that keep a host's identity on one machine."""
 
-from __future__ import annotations
-
 from nomadpy.models.cluster.machines import ClaimReply, IdentityClaim, MachineReply, MachineRequest
 from nomadpy.rpc.method import AGENTS, SERVERS, Method
 

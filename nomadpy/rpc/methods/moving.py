@@ -3,8 +3,6 @@
 Copies need a management token. A host's own data belongs to no namespace, and an export pauses tasks and bypasses `host_volume` rules.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.volume_contents import DIGEST_TIMEOUT_S, DigestRequest
 from nomadpy.models.nodes.volume_transfer import (

@@ -1,7 +1,5 @@
 """Namespace.*: namespaces."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import of_namespace
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """NetworkPolicy.*: the endpoints that clients enforce policy on, and reachability checks."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.calls.network_policy import (
     AddressBindRequest,

@@ -1,7 +1,5 @@
 """NodePool.*: node pools."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import by_rows, of_jobs_in_pool, of_nodes_in_pool, of_written_pool
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """Node.*: operator requests about nodes, and reports from clients."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.method import AGENTS, Method, read, write
 

@@ -1,7 +1,5 @@
 """Operator.* and System.*: Raft, Autopilot, scheduler settings, snapshots and garbage collection."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster.snapshot_keys import SnapshotKeysWrite
 from nomadpy.rpc.method import StreamMethod, read, write

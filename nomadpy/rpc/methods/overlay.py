@@ -1,7 +1,5 @@
 """ClusterNetwork.*: the cluster network's settings, and the nodes' subnets."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.method import AGENTS, Method, read, write
 

@@ -1,7 +1,5 @@
 """Proxy.*: the service tables for the clients' proxies."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.calls.departures import Departures, DeparturesRequest
 from nomadpy.rpc.authorization import in_listed_namespaces

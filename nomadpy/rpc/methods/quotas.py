@@ -1,7 +1,5 @@
 """Quota.*: quotas and their usage."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import by_rows
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """Recommendation.*: resource recommendations. Lookups by ID are authorized in the recommendation's own namespace."""
 
-from __future__ import annotations
-
 from nomadpy.models.autoscaling.recommendation import RecommendationsApply, RecommendationWrite
 from nomadpy.rpc.authorization import Needs, by_rows, in_listed_namespaces
 from nomadpy.rpc.method import read, write

@@ -1,7 +1,5 @@
 """Region.*: calls between federated regions. A server of another region may call these and no others."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster import regions
 from nomadpy.pki.roles import FEDERATED

@@ -1,7 +1,5 @@
 """Release.*: the releases of stacks."""
 
-from __future__ import annotations
-
 from nomadpy.models.stacks.calls import (
     InstanceProbe,
     PageStatuses,

@@ -1,7 +1,5 @@
 """Requests.*: ingress requests and their figures, which a server collects from the clients."""
 
-from __future__ import annotations
-
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.requests import (
     InProgress,

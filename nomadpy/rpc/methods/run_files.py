@@ -5,8 +5,6 @@ as JSON. Finishing the stream stores the files, and closing it earlier discards 
 JSON, and then its data.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.calls.images import SyncResult
 from nomadpy.models.calls.runs import (
     AllocBlobs,

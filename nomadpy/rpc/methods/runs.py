@@ -1,7 +1,5 @@
 """Run.*: the runs of batch jobs. The handlers check access, because it can be granted per job (server/workloads/runs/access.py)."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.rpc.authorization import by_rows

@@ -1,7 +1,5 @@
 """Scaling.*: scaling policies, and the traffic that they scale by."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import of_scaling
 from nomadpy.rpc.method import AGENTS, Method, read

@@ -1,7 +1,5 @@
 """Scheduler.*: simulation and rebalancing."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.method import write
 

@@ -1,7 +1,5 @@
 """Search.*: search across object types."""
 
-from __future__ import annotations
-
 from nomadpy.rpc.method import read
 
 PREFIX = read("Search.Prefix")

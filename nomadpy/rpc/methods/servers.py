@@ -1,7 +1,5 @@
 """Server.* and Raft.*: calls between servers."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.access.acl_requests import TokenWrite
 from nomadpy.models.calls.to_agents import RelayedRead

@@ -1,7 +1,5 @@
 """ServiceRegistration.*: the service catalog."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.rpc.authorization import by_rows
 from nomadpy.rpc.method import AGENTS, Method, read, write

@@ -1,7 +1,5 @@
 """Status.*: the responding server's view of the cluster."""
 
-from __future__ import annotations
-
 from nomadpy.rpc.authorization import open_to_all
 from nomadpy.rpc.method import read
 

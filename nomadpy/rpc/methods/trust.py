@@ -1,7 +1,5 @@
 """Cluster.*: certificate revocation and CA rotation."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster import trust
 from nomadpy.models.envelope import Answer

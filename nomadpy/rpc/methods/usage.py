@@ -1,7 +1,5 @@
 """Usage.*: usage history, which a server collects from the clients."""
 
-from __future__ import annotations
-
 from nomadpy.models.envelope import Answer
 from nomadpy.models.usage import NodeUsageReply, NodeUsageRequest, UsageRead
 from nomadpy.rpc.authorization import in_listed_namespaces

@@ -1,7 +1,5 @@
 """Variables.*: variables and their locks."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.allocations.written_file import WrittenFile
 from nomadpy.models.calls.variables import FileSync

@@ -1,7 +1,5 @@
 """Ingress.*: the certificates of ingress host names."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.network.certificates import (
     Bundles,

@@ -1,7 +1,5 @@
 """Worker.*: how a node gets the runs of its warm workers, and returns their results."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.base import IndexReply
 from nomadpy.models.calls.runs import Assignments, WorkerPoll, WorkerReport
 from nomadpy.rpc.method import AGENTS, Method

@@ -1,7 +1,5 @@
 """Read untrusted tar archives without letting their headers exhaust memory."""
 
-from __future__ import annotations
-
 import math
 import tarfile
 from typing import Any

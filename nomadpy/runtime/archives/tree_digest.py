@@ -1,7 +1,5 @@
 """Summarize a directory tree, so that a local directory and a volume on a node can be compared without sending either."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

@@ -4,8 +4,6 @@ If a connection arrives in the iteration that cancels `sock_accept`, asyncio acc
 and drops the socket without closing it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

@@ -5,8 +5,6 @@ event that is in the future makes the next one due (`is_future`), and nothing is
 steadily for that long, or for a day (`has_expired`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import weakref

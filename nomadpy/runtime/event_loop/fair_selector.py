@@ -5,8 +5,6 @@ and heartbeats. Each class has its own epoll object, which Linux drains round-ro
 never throttled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """Run staggered attempts concurrently, and return the first that succeeds."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Tell whether the process is idle, so that its housekeeping can wake it less often."""
 
-from __future__ import annotations
-
 import time
 
 from nomadpy.runtime.clock import Clock

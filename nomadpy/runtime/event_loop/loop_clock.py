@@ -8,8 +8,6 @@ Do not use it where safety depends on accurate time. Raft confirms reads with me
 clocks.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

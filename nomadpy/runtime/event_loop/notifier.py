@@ -1,7 +1,5 @@
 """Wake asyncio tasks that wait for a change."""
 
-from __future__ import annotations
-
 import asyncio
 
 

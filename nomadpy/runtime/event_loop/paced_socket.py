@@ -4,8 +4,6 @@ A handshake takes milliseconds, and a linearizable read needs about ten iteratio
 to every read. Idle iterations take microseconds, so an idle server still accepts at full speed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

@@ -4,8 +4,6 @@ asyncio's callback overhead is a few microseconds per event, about as much as a 
 use handlers called directly from an outer `epoll` object, in which asyncio's own is one more descriptor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import selectors

@@ -3,8 +3,6 @@
 asyncio's own handlers do not suit this, because closing a loop restores the default action, which ends the process.
 """
 
-from __future__ import annotations
-
 import signal
 
 TYPE_CHECKING = False

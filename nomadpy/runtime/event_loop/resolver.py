@@ -5,8 +5,6 @@ default threads, which are needed for scheduling and file I/O and which delay in
 share a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ Prefer a TaskGroup where one fits. This is for listeners, pools and local stream
 unexpected errors are logged, and `close` cancels them all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Coroutine, Iterable

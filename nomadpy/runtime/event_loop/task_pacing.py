@@ -4,8 +4,6 @@ The event loop runs everything that is ready before it polls its sockets again. 
 heartbeats and Raft would wait for all of them. With this limit, they wait for at most AT_ONCE.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import AsyncIterator, Iterable

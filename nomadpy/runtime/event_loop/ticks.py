@@ -1,7 +1,5 @@
 """Coalesce the timers of periodic checks, because waking an idle process costs more than most of the checks do."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.runtime.event_loop.fair_selector import FairLoop

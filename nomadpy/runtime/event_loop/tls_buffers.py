@@ -6,8 +6,6 @@ A small fixed size would slow down the few connections that carry the log or sna
 This replaces a private class of asyncio. If that class changes, connections keep asyncio's default buffers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

@@ -9,8 +9,6 @@ stack if it is shorter than a second.
 A value far below `stalled_ms` means that the process was waiting for a CPU or in a blocking call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Change files so that readers, and a host that has lost power, see the old or the new contents, never a mixture."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

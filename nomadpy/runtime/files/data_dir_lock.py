@@ -1,7 +1,5 @@
 """Lock the data directory so that two agents cannot write the same log or run the same tasks."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Check whether files exist. Unlike `Path.exists` and its relatives, these raise OSError if they cannot tell."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

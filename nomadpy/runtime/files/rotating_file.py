@@ -1,7 +1,5 @@
 """A file that is rotated by size or age."""
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import os

@@ -1,7 +1,5 @@
 """Read a Content-Disposition header. aiohttp's own parser drops leading slashes, and fails on semicolons."""
 
-from __future__ import annotations
-
 import re
 from email.message import Message
 from email.utils import collapse_rfc2231_value

@@ -3,8 +3,6 @@
 Each HTTP library has its own reading of the proxy variables, so callers pass it the result of this module instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress
@@ -93,7 +91,7 @@ def proxy_unless_private(url: str) -> str | None:
     parts = urlsplit(url)
     try:
         resolved = socket.getaddrinfo(parts.hostname, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return proxy if parts.scheme == "https" else None
     addresses = [_ip_address(str(entry[4][0])) for entry in resolved]
     return proxy if any(address and address.is_global for address in addresses) else None

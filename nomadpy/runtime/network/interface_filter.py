@@ -4,8 +4,6 @@ Binding an address is not enough to stay on the host, because Linux accepts pack
 Unlike a source address, the interface cannot be forged by another host.
 """
 
-from __future__ import annotations
-
 import array
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Cache a scan of the host's network interfaces until the kernel reports a change."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct
@@ -62,7 +60,7 @@ class InterfaceScan(Generic[_T]):
 def _subscribe() -> socket.socket | None:
     try:
         events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
     try:
         events.bind((0, _RTMGRP_LINK | _RTMGRP_IPV4_IFADDR | _RTMGRP_IPV6_IFADDR))
@@ -106,7 +104,7 @@ def _is_about_container_port(event: bytes) -> bool:
         return name.startswith("veth") and (
             not master or socket.if_indextoname(master) in _TASK_BRIDGES
         )
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return False
 
 

@@ -1,7 +1,5 @@
 """aiohttp's multipart readers, adapted to bodies that strangers and tasks send."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import multipart

@@ -1,7 +1,5 @@
 """Identify the user at the other end of a loopback TCP connection, with Linux's sock_diag."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Make the `requests` library follow the rule in http_proxy.py instead of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Make `urllib` follow the rule in http_proxy.py instead of its own."""
 
-from __future__ import annotations
-
 import urllib.request
 from typing import Any
 

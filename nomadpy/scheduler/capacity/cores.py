@@ -5,8 +5,6 @@ node; with `prefer`, they do if possible. Among NUMA nodes with enough free core
 chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec

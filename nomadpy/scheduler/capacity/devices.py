@@ -8,8 +8,6 @@ Given a node's devices and their current usage, `has` checks a request and `assi
 and node_table.py for totals across allocations, and gpu_aware.py for scoring.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """The error raised when a node cannot satisfy a resource request."""
 
-from __future__ import annotations
-
 
 class GrantError(Exception):
     """The node cannot satisfy the request. The message is the exhausted dimension."""

@@ -3,8 +3,6 @@
 plan_fit.py checks whether a plan still fits the latest state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

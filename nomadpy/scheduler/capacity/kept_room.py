@@ -1,7 +1,5 @@
 """The capacity on one node that batch jobs must leave to waiting work. scheduler/waiting_work.py decides how much."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.models.frameworks.framework import ZERO, Size

@@ -4,8 +4,6 @@ With `require`, the listed devices and all of the task's cores must come from on
 if possible; otherwise, they are chosen as if the setting were absent.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Check whether a plan still fits on each node. The plan applier runs this against the latest state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

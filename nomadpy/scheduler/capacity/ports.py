@@ -6,8 +6,6 @@ never assigned on the addresses where it listens. Ports that every node listens 
 (state/tables/port_claims.py).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.jobspec.interpolate import interpolate

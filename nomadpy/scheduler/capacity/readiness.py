@@ -1,7 +1,5 @@
 """Check whether a node accepts new allocations, based on its status, eligibility, drain, and resource pressure."""
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.node import Node, pressure_of
 
 

@@ -4,8 +4,6 @@ A role's allocations on a node count against its reservation first. Only the unu
 roles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.allocations.allocation import Allocation

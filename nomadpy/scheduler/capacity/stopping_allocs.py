@@ -5,8 +5,6 @@ assigned them earlier, and the client delays starting it until then (`Allocation
 `preempted_allocations` list the allocations it waits for).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from nomadpy.models.allocations.allocation import Allocation

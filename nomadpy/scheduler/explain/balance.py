@@ -3,8 +3,6 @@
 The search and its report use the same score, and every move raises it, so repeated rebalancing always ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ It takes a snapshot and a registered or proposed job, and returns the models in 
 suggestions.py proposes fixes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -8,8 +8,6 @@ nothing else changes.
 The `pack` goal favors fewer, fuller nodes, and `spread` even utilization. `relieve` takes work off nodes under pressure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 import msgspec

@@ -3,8 +3,6 @@
 A fix is suggested only after the scheduler has placed the group with it (trials.py).
 """
 
-from __future__ import annotations
-
 import bisect
 import difflib
 import functools

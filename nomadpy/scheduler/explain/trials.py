@@ -1,7 +1,5 @@
 """Try a suggested fix on a copy of the state with the real scheduler, so that only advice that works is given."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Mapping
 from typing import Any

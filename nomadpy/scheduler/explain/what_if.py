@@ -4,8 +4,6 @@ New allocations count as healthy immediately, so rolling updates and drains run 
 promoted. The real state is not modified.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Decide the next scaling step for a node pool. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 
 from msgspec.structs import replace

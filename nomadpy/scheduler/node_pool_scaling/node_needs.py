@@ -4,8 +4,6 @@ Both answers come from running the real scheduler on a copy of the state, so con
 and system jobs are accounted for exactly as they will be when the nodes join or leave.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation

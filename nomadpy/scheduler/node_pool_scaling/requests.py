@@ -9,8 +9,6 @@ with the request's ID. An addition keeps its ID until all of its machines have j
 count toward the pool's maximum.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

@@ -4,8 +4,6 @@ Uses progressive filling: the claimant with the lowest weighted dominant share g
 repeatedly, until no task fits. Source: Ghodsi et al., "Dominant Resource Fairness", NSDI 2011.
 """
 
-from __future__ import annotations
-
 import heapq
 import sys
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ yields only resources that can be offered to a framework now. If the framework d
 takes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

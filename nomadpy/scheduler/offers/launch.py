@@ -1,7 +1,5 @@
 """Build the plan for an accepted offer: check each task against the node and assign its ports, cores, and devices."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -7,8 +7,6 @@ frameworks with overdue offers. The second offers the remainder to those framewo
 frameworks, which always have the lowest share, would pass resources among themselves and starve the busy ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec

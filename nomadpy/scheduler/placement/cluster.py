@@ -4,8 +4,6 @@ A cluster belongs to one pass and never modifies the underlying node table. Ever
 each group's placer refreshes only the nodes that changed since it last checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 import msgspec

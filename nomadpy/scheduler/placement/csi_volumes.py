@@ -4,8 +4,6 @@ These checks only choose a good node. Exclusive access is enforced when the node
 a replacement can be placed while its predecessor still holds the volume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.allocations.allocation import Allocation

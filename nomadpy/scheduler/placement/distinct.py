@@ -3,8 +3,6 @@
 They count live allocations, including those planned in this pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.jobs.constraint import Spread

@@ -5,8 +5,6 @@ The result for each node is "" or the reason shown in allocation metrics (`missi
 other allocations.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -12,8 +12,6 @@ misses that eight GPUs with enough CPU for three can serve only three.
 capacity/devices.py for device assignment and node_table.py for the totals.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ that differ from the cache: those affected by its own stops and placements, and 
 allocations. Ports are checked only on the chosen node; if they are in use, the next-best node is tried.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec

@@ -6,8 +6,6 @@ score, so they are chosen only when the lane is full or other scores favor them.
 infeasible.
 """
 
-from __future__ import annotations
-
 import zlib
 
 import msgspec

@@ -8,8 +8,6 @@ This uses plain Python because NumPy columns would speed up only the first ranki
 bench/README.md). Switching to columns would affect only `NodeRanking`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -9,8 +9,6 @@ table provides per-job node views and each node's allocations, including assumed
 pass's plans and node_ranking.py for feasibility.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Container, Hashable, Iterable, Sequence
 from typing import Any

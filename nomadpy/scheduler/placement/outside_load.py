@@ -5,8 +5,6 @@ overload a node ranks below all others instead of being ruled out. So whatever f
 nothing is preempted because of a measurement, and the plan applier has nothing more to check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

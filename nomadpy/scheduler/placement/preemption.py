@@ -10,8 +10,6 @@ first to sets that respect each group's `migrate` limit and spare the healthy in
 then to those that free the least surplus.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from itertools import combinations, groupby

@@ -4,8 +4,6 @@ The score is an average. Bin packing always counts; anti-affinity, the reschedul
 count only when nonzero. The penalty for overloading a node is added to it (outside_load.py). See feasibility.py and capacity/fit.py for whether the node can run the group.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

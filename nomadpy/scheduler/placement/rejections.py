@@ -1,7 +1,5 @@
 """Count rejected nodes by reason and node class, for allocation metrics."""
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.node import Node
 
 

@@ -3,8 +3,6 @@
 This only avoids plans that would be rejected. The quota is enforced when the plan is applied (state/tables/quotas.py).
 """
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, TaskGroup

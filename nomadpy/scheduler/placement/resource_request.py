@@ -1,7 +1,5 @@
 """The resources that a task group requests, and what an allocation is granted on a node."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

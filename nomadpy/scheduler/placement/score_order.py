@@ -4,8 +4,6 @@ This is a sorted list with binary search: moving one of 5,000 nodes takes two mi
 and one reader can iterate while another holds a reference to the list.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Find the healthy instances of degraded groups, which preemption and rebalancing spare."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.serving import not_serving
 from nomadpy.models.allocations.terminal_status import terminal

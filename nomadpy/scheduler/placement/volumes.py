@@ -5,8 +5,6 @@ volume must also be ready, support the requested access mode, and have no other 
 volume that is sticky, or that the group has written to, must be the one that it has claimed (state/tables/host_volumes.py).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable
 

@@ -3,8 +3,6 @@
 Their tasks may still be running, and cannot be stopped. So only work that is safe to run twice is replaced.
 """
 
-from __future__ import annotations
-
 from nomadpy.jobspec.docker_needs import writes_outside_allocation
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation

@@ -3,8 +3,6 @@
 Applies to service and batch jobs. Each allocation is in at most one set; the rest are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -5,8 +5,6 @@ is placed until the group is promoted; then the old allocations that share the c
 Promotion is decided elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

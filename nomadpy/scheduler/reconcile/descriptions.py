@@ -1,7 +1,5 @@
 """Status descriptions that the scheduler sets on allocations and deployments. Both users and programs read them."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations import handover
 
 NOT_NEEDED = handover.NOT_NEEDED

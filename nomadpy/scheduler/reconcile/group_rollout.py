@@ -3,8 +3,6 @@
 See system_rollout.py for system jobs, and server/workloads/deployments/watcher.py for failure detection.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState

@@ -3,8 +3,6 @@
 The result only describes the work. placement/group_placer.py chooses nodes, and service.py builds the plan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.models import gotime

@@ -1,7 +1,5 @@
 """Create the deployment for a job version, with a state for each group being rolled out. Pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.jobspec.multiregion import is_coordinated

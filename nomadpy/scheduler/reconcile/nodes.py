@@ -4,8 +4,6 @@ An ineligible node keeps its allocations but gets no new ones. Allocations are s
 the job's datacenters, node pool, or constraints.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """The result of reconciling a service or batch job."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation

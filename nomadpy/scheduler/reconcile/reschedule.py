@@ -1,7 +1,5 @@
 """Decide whether and when to reschedule a failed allocation, based on attempts, intervals, and backoff."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

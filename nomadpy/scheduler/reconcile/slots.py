@@ -1,7 +1,5 @@
 """List the slots in a group that need an allocation: replacements first, then new slots with unused indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -7,8 +7,6 @@ Produces the updated deployment and, for each group, the allocations to replace 
 allocations each node should have, and the API handles promotion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

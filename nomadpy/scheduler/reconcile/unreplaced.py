@@ -4,8 +4,6 @@ Their tasks may still be running, as during a slow agent restart. Marking them l
 they become unknown instead. Every later pass tries to replace them again, and marks them lost when it succeeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -12,8 +12,6 @@ An image pin replaces only if it names another image than the one that runs. Add
 but removing it does. A new size alone counts as a replacement here, which scheduler/resizes.py avoids where it can.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.jobspec.connect_variables import connect_services

@@ -6,8 +6,6 @@ so a fluctuating metric does not cause flapping. A server that evaluates a polic
 leader, has no history and waits a full cooldown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

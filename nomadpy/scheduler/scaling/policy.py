@@ -6,8 +6,6 @@ returns a Policy or all of the block's errors.
 Names and defaults come from the Nomad Autoscaler documentation: "Scaling Policies" and the strategy plugins.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any

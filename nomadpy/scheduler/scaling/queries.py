@@ -3,8 +3,6 @@
 `avg` is per running allocation, which suits strategies that divide by the count; `sum` is the group total.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

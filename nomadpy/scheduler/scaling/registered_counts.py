@@ -5,8 +5,6 @@ the scaled count unless the count in the file has changed. To detect that, the p
 (`file_count`) whenever the group's count differs from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 import msgspec

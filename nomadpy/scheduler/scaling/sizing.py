@@ -3,8 +3,6 @@
 Strategy names come from the Nomad Autoscaler's Dynamic Application Sizing documentation.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -5,8 +5,6 @@ extrapolated from the allocations that were measured, not from the count, so all
 not trigger more scaling.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -192,7 +190,7 @@ class _Body:
             return None
         try:
             parsed = float(value) if isinstance(value, str | int | float) else math.nan
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             parsed = math.nan
         if isinstance(value, bool) or not math.isfinite(parsed):
             self.problems.append(f"{name} must be a number, not {str(value)[:80]!r}")

@@ -4,8 +4,6 @@ Samples go into a histogram whose bucket sizes grow by 5% and whose weights have
 are kept for eight days to capture weekly spikes. Only observed time counts, so a stopped job keeps its history.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

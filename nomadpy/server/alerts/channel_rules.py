@@ -1,7 +1,5 @@
 """Validate channels, and decide where a team's channel may connect. Pure. Errors never quote a URL."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Report the failing dependencies of nodes, and name them in the alerts that they explain. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Alerts.*: list alerts, and manage channels and silences. No response contains a channel's URL."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Remember when each service's current run of failing requests began. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 import msgspec

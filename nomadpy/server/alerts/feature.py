@@ -1,7 +1,5 @@
 """Register alerts and their notifications."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.server.alerts.endpoints import AlertEndpoints

@@ -1,7 +1,5 @@
 """Hold back the problems that an announced restart or an injected fault explains. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED, LOST_HOST, Alert

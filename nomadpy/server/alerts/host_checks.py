@@ -1,7 +1,5 @@
 """Find the problems of nodes, servers and their hosts. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Hosts.*: record the restarts that agents announce, and compare the hosts' reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

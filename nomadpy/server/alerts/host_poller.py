@@ -1,7 +1,5 @@
 """Collect what only agents can measure: their disks, clocks, certificates and tunnels."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Find the problems of jobs, their ingress routes and notification channels. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.jobspec.children import launch_of
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after

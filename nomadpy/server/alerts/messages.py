@@ -1,7 +1,5 @@
 """Format notices for each type of channel. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """The leader loop that runs the checks, and stores the alerts and notices that follow from them."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Mapping

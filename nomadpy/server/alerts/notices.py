@@ -3,8 +3,6 @@
 A channel has one stored notice per incident instead of a queue, so a receiver that was down gets only the latest news.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Deliver pending notices and heartbeats, at least once. Each channel has its own task, so a slow one delays no other."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -4,8 +4,6 @@ Nothing can be replicated during an outage. Instead, each server tracks its own 
 with its hellos. The cluster was out where the periods of a majority overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

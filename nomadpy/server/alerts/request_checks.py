@@ -1,7 +1,5 @@
 """Find the ingress routes whose requests fail or are slow. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

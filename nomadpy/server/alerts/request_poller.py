@@ -1,7 +1,5 @@
 """Fetch the request figures of the services whose counters suggest errors or slowness."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 

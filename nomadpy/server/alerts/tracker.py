@@ -1,7 +1,5 @@
 """Decide when problems become alerts, which incident they belong to, and when they end. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Initialize a new cluster's ID, its network, scheduler and autopilot settings, and first root key."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import (

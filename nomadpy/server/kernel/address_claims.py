@@ -5,8 +5,6 @@ another server. An address therefore stays with its known owner until a dial rea
 server.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.calls import ServerHello

@@ -3,8 +3,6 @@
 `propose` is the only way to change the state; `snapshot` is the state that decisions are based on.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Protocol

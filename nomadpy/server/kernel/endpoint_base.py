@@ -1,7 +1,5 @@
 """Dependencies shared by all endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar

@@ -4,8 +4,6 @@ The core reads these lists and never names a feature. Each feature adds its entr
 feature.py, before the server runs. Entries are used in the order in which they were added.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, NamedTuple, Protocol
 

@@ -4,8 +4,6 @@ Each method is registered once, with its route. A write that finds no leader, or
 mid-request, is retried for up to `leader_wait_s`. Its request ID makes the retry idempotent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -197,7 +195,7 @@ class Router:
                     reply = await self._pool.call(
                         address, servers.RELAY_READ, relayed, timeout_s=timeout_s
                     )
-                except (UnreachableError, UnsupportedError, _NotConnectedError):
+                except UnreachableError, UnsupportedError, _NotConnectedError:
                     continue
                 return cast("R", reply)
         raise _NotConnectedError(_no_path(node_id))
@@ -356,7 +354,7 @@ class Router:
             for address in self._other_servers():
                 try:
                     return await self._pool.call(address, method, request, timeout_s=timeout_s)
-                except (UnreachableError, _NotConnectedError):
+                except UnreachableError, _NotConnectedError:
                     continue
             link = await self._await_link(node_id)
             return await link.call(method, request, timeout_s=timeout_s)
@@ -379,7 +377,7 @@ class Router:
                     async with connection.open(method, request) as remote:
                         await splice.run(remote)
                     return
-                except (UnreachableError, _NotConnectedError):
+                except UnreachableError, _NotConnectedError:
                     if splice.answered:
                         raise
             link = await self._await_link(node_id)

@@ -1,7 +1,5 @@
 """Metrics for how long the state machine takes to apply each entry type."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import get_args

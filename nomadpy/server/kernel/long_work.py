@@ -5,8 +5,6 @@ can run in threads. Because of the GIL, each one slows down the event loop and t
 most AT_ONCE run and MAX_WAITING are queued; further requests are rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar

@@ -11,8 +11,6 @@ server that starts later finds the others initialized and waits for the leader t
 (peers/autopilot.py), or to send it the log if it is already a peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The inputs and results of the checks that raise alerts."""
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Server settings, which daemon/settings.py builds from the configuration. Declare a new one in config/server_options.py."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy import __version__

@@ -1,7 +1,5 @@
 """The interface through which a server sends HTTP requests."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 from urllib.parse import urlsplit
 

@@ -3,8 +3,6 @@
 It is kept among the cluster's settings, whose secrets follow root key rotations. `cluster set` cannot change it.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A ticket is encrypted with the root key, so every server can verify it, and nothing is stored.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.variable import Sealed
@@ -42,7 +40,7 @@ def read_ticket(
         return None
     try:
         text = store.value(state, StoredSetting(name=_NAME, value="", sealed=name.ticket))
-    except (CorruptionError, ValueError):
+    except CorruptionError, ValueError:
         return None
     ticket = msgspec.json.decode(text, type=ListingTicket)
     is_for_it = (ticket.node_id, ticket.namespace, ticket.volume) == (

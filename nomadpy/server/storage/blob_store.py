@@ -1,7 +1,5 @@
 """Which nodes keep the blobs of images and run files, and how often their copies are checked. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.nodes.node import (
     CLUSTER_IMAGES,

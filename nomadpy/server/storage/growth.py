@@ -1,7 +1,5 @@
 """Estimate how fast disks and volumes fill up."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Mapping, Sequence
 

@@ -4,8 +4,6 @@ Any host can write to these volumes and no operator steps in, so only the leases
 long before their leases expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

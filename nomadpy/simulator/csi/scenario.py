@@ -4,8 +4,6 @@ Invariants: no volume is attached to two hosts or has two writers, no task runs 
 not granted has a stated reason. After the faults, every database must run again, and then release everything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

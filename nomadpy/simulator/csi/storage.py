@@ -4,8 +4,6 @@ The provider is deliberately permissive: it attaches a volume to any number of h
 two writers. It records unsafe operations in `violations`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import posixpath

@@ -1,7 +1,5 @@
 """Additional faults for hosts that run the real client."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.simulator.faults import Faults

@@ -1,7 +1,5 @@
 """A client host: the real client as a process that can be killed, and everything that outlives it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Users whose jobs exercise the real client: restarts, lifecycles, delays, disks and `disconnect` blocks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.runtime.units import SECOND

@@ -1,7 +1,5 @@
 """A driver with scripted tasks. They belong to the host, so they outlive the agent that started them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Warm workers without sockets. A run's parameters say how long it takes and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

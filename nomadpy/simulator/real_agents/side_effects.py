@@ -3,8 +3,6 @@
 A hook saves a side effect's number before creating it, because that number is all that survives a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Writes take time and return once they are durable. After a crash or power loss, 
 applied, as in a database log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import inspect

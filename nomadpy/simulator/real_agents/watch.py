@@ -1,7 +1,5 @@
 """Compare what runs on the hosts with the servers' state, continuously and after healing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

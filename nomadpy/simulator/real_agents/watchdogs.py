@@ -1,7 +1,5 @@
 """A stand-in for the lease watchdogs, which belong to the host and outlive its agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container
 

@@ -3,8 +3,6 @@
 They implement the requests in `nomadpy/models/calls/volume_replicas.py`, and check every deletion.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

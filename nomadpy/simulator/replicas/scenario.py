@@ -4,8 +4,6 @@ Invariants: there is one writer; its volumes are from one moment; only a recover
 is never deleted. Afterward, there must be exactly one current replica, and deleting the volumes must delete it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

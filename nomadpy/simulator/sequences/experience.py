@@ -1,7 +1,5 @@
 """Describe what tasks experienced in each step, and check the properties that hold for every sequence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """Build a sequence's job, so that neither random placement nor timing decides what its tasks experience."""
 
-from __future__ import annotations
-
 from string import ascii_lowercase
 
 from nomadpy.runtime.units import SECOND

@@ -4,8 +4,6 @@ A signaled task keeps running until nothing else happens to its job. That gives 
 chance to overlap it, however slow the cluster is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Decide whether a job has finished reacting to a step. A slow cluster must not be mistaken for an idle one."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.simulator.sequences.target import Row, TaskRun

@@ -1,7 +1,5 @@
 """Play sequences in the simulator, on real servers and clients with scripted tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

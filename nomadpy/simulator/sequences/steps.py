@@ -5,8 +5,6 @@ After a step that ends in `&`, the tasks that it signaled keep running during th
 With the option `depends`, the job depends on another one, which `block` purges and `unblock` runs to completion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """The interface between sequences and the cluster under test."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 import msgspec

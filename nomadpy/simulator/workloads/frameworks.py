@@ -1,7 +1,5 @@
 """Simulated frameworks that launch and kill tasks, hoard offers and restart, and the invariants of their tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

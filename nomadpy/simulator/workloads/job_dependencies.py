@@ -7,8 +7,6 @@ exceeded. After healing, everything that can run has run, and the rest reports w
 The expected results are computed independently of the server code.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

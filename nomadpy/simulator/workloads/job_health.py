@@ -1,7 +1,5 @@
 """A webhook receiver that is slow and unreliable, and the invariants for job health and its delivery."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

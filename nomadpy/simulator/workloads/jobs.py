@@ -3,8 +3,6 @@
 They track both acknowledged and indeterminate writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -129,7 +127,7 @@ class User:
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 response = await server.server.call(method, request)
-        except (TimeoutError, IndefiniteError):
+        except TimeoutError, IndefiniteError:
             return
         except NomadError:
             self.promise.doubts = before

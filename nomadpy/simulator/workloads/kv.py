@@ -7,8 +7,6 @@
 - A locked key's session exists, and abandoned sessions and lock delays eventually end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """Tenants that compete for the same host ports, and the invariant that no two of them ever hold one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -4,8 +4,6 @@ CPU and devices run out, two namespaces share a quota, and each seed uses one sc
 workload, a job may stay blocked, but only if none of it could be placed, even by preemption.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A workload that keeps changing the quota shared by two namespaces, and its invariants."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.models.access.namespace import Namespace
@@ -71,7 +69,7 @@ class QuotaUser:
     async def _call(self, method: Method[Q, Answer], request: Q) -> bool:
         try:
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
-        except (TimeoutError, NomadError):
+        except TimeoutError, NomadError:
             return False
         return True
 

@@ -4,8 +4,6 @@ A user deploys good and bad versions of a stack, rolls back and scales, and neve
 jobs and deployments, and looks at the tasks on the simulated hosts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

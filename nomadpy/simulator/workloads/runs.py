@@ -5,8 +5,6 @@ applied entry is checked: a result never changes, a key never has two runs, and 
 After healing, every run has the outcome that its job was written to have.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import Any
@@ -113,7 +111,7 @@ class RunWorkload:
             return await self._cluster.request(
                 self._entropy, method, request, within_s=CALL_TIMEOUT_S
             )
-        except (TimeoutError, NomadError):
+        except TimeoutError, NomadError:
             return None
 
     def _request(self, key: str) -> RunSubmit:

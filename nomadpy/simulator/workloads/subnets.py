@@ -1,7 +1,5 @@
 """Hosts that join and leave a nearly full cluster network, and the invariant that no two of them use one subnet."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Deployment invariants for every applied entry: batch sizes, allocation counts and rollbacks."""
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, find_group

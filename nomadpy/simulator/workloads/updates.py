@@ -4,8 +4,6 @@ Some versions fail immediately, some never become healthy, and some are left una
 resumes or fails a deployment.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -137,7 +135,7 @@ class UpdateUser(User):
     async def _try_call(self, method: Method[Q, R], request: Q) -> None:
         try:
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
-        except (NomadError, TimeoutError):
+        except NomadError, TimeoutError:
             # Usually too early or too late. Nothing depends on it.
             return
 

@@ -1,7 +1,5 @@
 """Jobs that compete for a small pool of virtual addresses, and the invariant that each address has one stable owner."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """A simulated user that creates and deletes host volumes, and the checks of the final state."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

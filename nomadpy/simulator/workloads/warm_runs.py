@@ -4,8 +4,6 @@ Each host keeps a ledger of what its tasks really executed. A success must be th
 timeout must have ended the work, and no task may work on more runs than its concurrency.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

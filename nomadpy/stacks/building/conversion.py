@@ -1,7 +1,5 @@
 """Convert a Compose project for a live cluster, so that it keeps the data that its stack already has."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import os

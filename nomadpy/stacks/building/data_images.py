@@ -1,7 +1,5 @@
 """Upload local directories to the cluster's image store, as images with one layer. Docker is not needed."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

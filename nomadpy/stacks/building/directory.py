@@ -1,7 +1,5 @@
 """Name the stack and the services of the project in the current directory, without converting it. Functions raise CliError."""
 
-from __future__ import annotations
-
 import os
 
 from nomadpy.api_client.errors import CliError, UsageError

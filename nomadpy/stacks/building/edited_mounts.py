@@ -1,7 +1,5 @@
 """Compare a project's mounted directories and files with the cluster's, and stop a deployment that would ignore an edit."""
 
-from __future__ import annotations
-
 import functools
 import shlex
 

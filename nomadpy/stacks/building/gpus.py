@@ -1,7 +1,5 @@
 """Read what decides whether a stack's services can share GPUs."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ignoring_status
 from nomadpy.models.jobs.resources import NOMINAL_SHARE

@@ -1,7 +1,5 @@
 """Fill new volumes from the data that Docker Compose left on one of the cluster's hosts. Functions raise CliError."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Notice a project that has only its name in common with a deployed stack."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

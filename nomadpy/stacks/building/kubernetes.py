@@ -1,7 +1,5 @@
 """Fit a Kubernetes import to what the cluster already holds."""
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterator

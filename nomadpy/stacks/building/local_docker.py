@@ -1,7 +1,5 @@
 """Read volumes and image metadata from the Docker on the user's machine."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

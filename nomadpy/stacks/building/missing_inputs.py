@@ -1,7 +1,5 @@
 """Stop a deployment from a checkout that lacks an input of the running release, or supply the deployed value."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Collection, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Notice that a project has run under Docker Compose on the cluster's hosts, and decide what to copy from there."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Collection, Iterator, Sequence

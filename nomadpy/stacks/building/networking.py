@@ -1,7 +1,5 @@
 """Decide whether a Kubernetes or Swarm stack uses the cluster network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Choose the digest that each of a Compose project's registry images is pinned to."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Name a branch's preview, and tell the servers when to delete it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Pin the registry images that reach the cluster through the user's Docker, because only the user has a login."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 from functools import cached_property

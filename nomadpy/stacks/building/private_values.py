@@ -1,7 +1,5 @@
 """Decide which jobs keep their values from `.env`, `env_file` and the shell in the release's variable."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Turn a Compose project or job files into a plan, building their images on the way."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

@@ -4,8 +4,6 @@ A mark in the tasks' metadata makes this an ordinary update, with its health che
 the mark, because dropping it would replace the containers again.
 """
 
-from __future__ import annotations
-
 from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.models.jobs.job import Job

@@ -1,7 +1,5 @@
 """Check whether services have written to the volumes of mounted directories, and look after those that an edit replaces."""
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """The user's files, and the options for turning them into a stack."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Write and check an export's archives. They are never unpacked on this machine."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """The script that loads an export into Docker, and the override file that mounts it in a Compose project."""
 
-from __future__ import annotations
-
 from importlib import resources
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Download a stack's data into a new directory, which appears only once all of it is verified and on disk."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Decide what an export contains, in which order it is captured, and what it leaves out. Pure."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Copy files between this machine and a service's containers, with the path rules of `docker cp`."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

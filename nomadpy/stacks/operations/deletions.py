@@ -1,7 +1,5 @@
 """Record the volumes that `down -v` has deleted, so that `up -restore` can bring them back. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Point to the stack commands when a job command affects only part of a stack."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command

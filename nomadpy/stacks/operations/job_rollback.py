@@ -1,7 +1,5 @@
 """Plan one job's rollback, and protect its data if it belongs to a stack."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped

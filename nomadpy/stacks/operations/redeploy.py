@@ -1,7 +1,5 @@
 """Plan a release without a checkout, from a stack's saved project or from a pasted Compose file. Functions raise CliError."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Remove a stack: its jobs, then its volumes and its record."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from typing import NamedTuple

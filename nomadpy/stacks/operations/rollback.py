@@ -1,7 +1,5 @@
 """Plan a stack's return to an earlier release."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from graphlib import TopologicalSorter

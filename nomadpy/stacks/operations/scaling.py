@@ -1,7 +1,5 @@
 """Scale a stack's services, and keep those counts through later deployments. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

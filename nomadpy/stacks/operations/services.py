@@ -1,7 +1,5 @@
 """Find a stack's deployed services, and run one-off commands with their settings. All raise CliError."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

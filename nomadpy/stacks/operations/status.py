@@ -1,7 +1,5 @@
 """Describe a deployed stack: its health, its releases, and which one each service runs."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator

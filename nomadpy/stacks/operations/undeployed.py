@@ -1,7 +1,5 @@
 """Prepare a one-off command of a Compose service that is not deployed, such as one in a profile. It creates no release."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from collections.abc import Iterator

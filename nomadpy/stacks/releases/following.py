@@ -1,7 +1,5 @@
 """Show a release's progress until the leader has decided its result. This module decides nothing. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.api_client.routes.releases import watch_release

@@ -1,7 +1,5 @@
 """Query the servers for the services that would stay on a new release if it failed."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Read and show the progress of a stack's jobs."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Submit a plan's jobs to the servers as one release. Functions raise CliError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Find the services that are the members of one cluster, such as etcd's, and so must update one at a time. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ That is the case for servers whose upgrade is not finalized, and for stacks that
 jobs change at once, requests are not judged, and only a job's own deployment reverts it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections import defaultdict

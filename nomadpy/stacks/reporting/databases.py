@@ -1,7 +1,5 @@
 """Summarize what the `nomadpy postgres` databases that a stack is attached to survive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.api_client.client import Client, Settings, escaped

@@ -3,8 +3,6 @@
 A port that never opens is assumed to be unused. That is wrong if the previous release listened on it.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Summarize a job's diff in a few lines, with Compose's names for the settings that came from a Compose file. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

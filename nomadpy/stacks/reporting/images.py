@@ -1,7 +1,5 @@
 """Describe a stack's registry images: how a release changes them, whether they are out of date, and which ones the cluster stores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

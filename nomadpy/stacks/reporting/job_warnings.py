@@ -1,7 +1,5 @@
 """Combine the servers' warnings about a stack's jobs. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

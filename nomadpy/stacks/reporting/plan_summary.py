@@ -1,7 +1,5 @@
 """Summarize a plan with one entry per service. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY

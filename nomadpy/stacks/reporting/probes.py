@@ -1,7 +1,5 @@
 """Look up names and request URLs from the user's machine, with short timeouts."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import re
@@ -62,7 +60,7 @@ def resolve(host: str) -> list[str] | None:
         return list(dict.fromkeys(str(record[4][0]) for record in lookup.result(DNS_TIMEOUT_S)))
     except socket.gaierror as error:
         return None if error.errno in (socket.EAI_AGAIN, socket.EAI_FAIL) else []
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None
 
 

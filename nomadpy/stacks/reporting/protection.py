@@ -1,7 +1,5 @@
 """Summarize what a stack's data survives. The summary reports copies that exist, not settings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Show when a new or changed schedule runs, so that a misread expression is noticed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Tell a plan's reader when two versions of a service will write to the same volume. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.models.jobs.job import Job

@@ -3,8 +3,6 @@
 Requests go only to the cluster's own addresses, because a name may still point to the site's previous host.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

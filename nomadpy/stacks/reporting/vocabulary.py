@@ -1,7 +1,5 @@
 """Reword the servers' explanations for someone who deploys a Compose file. Pure."""
 
-from __future__ import annotations
-
 import re
 
 # Each pattern needs its context, because an explanation can quote an application's own words.

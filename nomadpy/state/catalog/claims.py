@@ -5,8 +5,6 @@ not it has a healthy instance. A claim's age counts from when the caller could f
 name away from one that was already shared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.access.namespace import EVERYONE

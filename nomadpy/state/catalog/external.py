@@ -4,8 +4,6 @@ An external service is a row of the services table that has no allocation, so No
 belongs to one namespace: two namespaces can use the same node name, service ID or check ID without conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Look up nodes and checks by name, as Consul identifies them. Node names are case-insensitive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.models.consul.catalog import (

@@ -3,8 +3,6 @@
 A claim's `modify_index` rises with everything that Consul's view of that service shows, so that a blocking query watches one row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -3,8 +3,6 @@
 Leader duties and the scheduler's node table follow it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

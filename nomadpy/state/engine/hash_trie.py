@@ -5,8 +5,6 @@ more: the pure Python `immutables.map` walks bitmap nodes in bytecode, and `rpds
 twenty times slower. Here the leaves are ordinary dicts, so lookups, copies and iteration mostly run in C.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

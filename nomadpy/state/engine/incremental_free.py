@@ -4,8 +4,6 @@ Python frees everything behind a last reference in one step, while holding the G
 second.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from typing import Any

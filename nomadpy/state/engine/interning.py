@@ -4,8 +4,6 @@ Decoding creates a new object for every status, node ID and event message, and r
 caches are bounded, and no result depends on their contents.
 """
 
-from __future__ import annotations
-
 import functools
 
 import msgspec

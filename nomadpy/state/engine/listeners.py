@@ -1,7 +1,5 @@
 """Deliver each change set to the listeners that follow its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.runtime import logs

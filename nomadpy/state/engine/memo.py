@@ -1,7 +1,5 @@
 """Reuse the results of a pure function of the state for as long as the rows that it read are unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 

@@ -5,8 +5,6 @@ copied only when it is read or has MAX_NOTED pending changes. Random IDs touch e
 whole table.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Generic, TypeVar

@@ -1,7 +1,5 @@
 """The state at one index, as an immutable value."""
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 from nomadpy.state.engine.table import Rows, Table, TableSpec, select

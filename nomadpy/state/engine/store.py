@@ -7,8 +7,6 @@ Exiting the block commits: derived rows (derive.py) are written in the same tran
 `index`, subscribers get one ChangeSet, and watches fire. An exception rolls everything back and propagates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

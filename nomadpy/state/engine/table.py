@@ -8,8 +8,6 @@ With 50,000 rows (bench/state.py), one write costs 0.4 us and a thousand cost 0.
 write, and every transaction would pay that for each index. Sorting all keys costs 35 ms once, and a listing 40 ms.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence

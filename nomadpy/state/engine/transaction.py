@@ -1,7 +1,5 @@
 """The changes of one log entry: written to copies of the tables, and committed together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any, TypeVar, cast

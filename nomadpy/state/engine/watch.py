@@ -5,8 +5,6 @@ runs in the caller's thread, so a caller that reads a snapshot and registers wit
 change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any
 

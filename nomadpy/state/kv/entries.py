@@ -5,8 +5,6 @@ covers disappears, and not when others do. Once a namespace has MAX_TOMBSTONES, 
 with one that applies to every key.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import TypeVar

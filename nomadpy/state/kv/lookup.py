@@ -7,8 +7,6 @@ Each result comes with the index for blocking queries: that of the last write or
 have affected it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 
 from nomadpy.models.access.namespace import EVERYONE

@@ -3,8 +3,6 @@
 Operations see only their namespace's own keys, never those of a shared namespace.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 

@@ -4,8 +4,6 @@ A session ends in the same transaction in which its node goes down or one of its
 and lock delays are timed by the leader (server/integrations/kv/session_timers.py), and end through the log.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 

@@ -4,8 +4,6 @@ state.bin is the stream of persist.py. meta.json has the index and term of the s
 has a line for each of the two. A file is accepted only when both digests match and the stream decodes to its end.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

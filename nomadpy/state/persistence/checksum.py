@@ -5,8 +5,6 @@ Per-table checksums are computed incrementally, to avoid blocking the event loop
 step, for tests.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Generator, Iterable, Mapping

@@ -5,8 +5,6 @@ names repeat. Without sharing, a restored state uses three times as much memory.
 immutable.
 """
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 import msgspec

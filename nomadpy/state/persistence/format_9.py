@@ -5,8 +5,6 @@ downgrade, a server that loaded such a snapshot would appear to differ from one 
 at their first index until the upgrade is finalized, and snapshots omit them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from nomadpy.state.engine.snapshot import Snapshot

@@ -5,8 +5,6 @@ unless a row in its range was inserted, updated or deleted. Every snapshot still
 self-contained.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import zlib

@@ -14,8 +14,6 @@ A section's version increases when its payload changes, and readers reject unkno
 The raft package handles files, their checksums, and transfers.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ hold two full states, and Python's allocator would never release the first one's
 (sharing.py).
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from typing import Any

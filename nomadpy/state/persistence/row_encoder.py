@@ -1,7 +1,5 @@
 """Encode rows for snapshots, in batches and with jobs replaced by references. row_decoder.py reverses this."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar

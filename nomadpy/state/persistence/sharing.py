@@ -1,7 +1,5 @@
 """Prepare a snapshot for sharing, by removing the secrets of the cluster and of its users."""
 
-from __future__ import annotations
-
 from nomadpy.models.user_secrets import Redactor
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence.archive import without_secrets

@@ -1,7 +1,5 @@
 """Writes for ACL policies, tokens, roles and one-time tokens."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token

@@ -1,7 +1,5 @@
 """Writes for alerts, channels, their pending messages, and silences."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace

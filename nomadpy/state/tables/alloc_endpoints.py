@@ -3,8 +3,6 @@
 A client binds an address before the allocation's tasks start. Everything else in a row is derived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Network, collapse_addresses
 

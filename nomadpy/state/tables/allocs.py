@@ -3,8 +3,6 @@
 Placements and stops are in plan_results.py, and the derived counts are in derive.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

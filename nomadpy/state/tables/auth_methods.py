@@ -1,7 +1,5 @@
 """Writes for auth methods and binding rules."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.auth_method import AuthMethod, BindingRule

@@ -5,8 +5,6 @@ and its tasks have exited, and the same entry gives its slot to the next. The sc
 slot (scheduler/waiting_groups.py).
 """
 
-from __future__ import annotations
-
 import itertools
 
 import msgspec

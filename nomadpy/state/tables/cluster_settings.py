@@ -1,7 +1,5 @@
 """Reads and writes of cluster-wide settings, which include the grants of stacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ The leader decides each transition (server/storage/csi/decide.py). Because it ma
 most is checked again here: attachments on different nodes never conflict.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

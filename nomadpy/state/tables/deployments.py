@@ -3,8 +3,6 @@
 Source: UpdateDeploymentStatus, UpdateDeploymentAllocHealth, UpdateDeploymentPromotion in nomad/state/state_store.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

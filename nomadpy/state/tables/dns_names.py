@@ -1,7 +1,5 @@
 """All registered services and their instances, for the clients' DNS servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

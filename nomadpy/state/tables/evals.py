@@ -3,8 +3,6 @@
 Source: nestedUpsertEval in nomad/state/state_store.go of Nomad.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which jobs and hosts are expected to fail, because someone is testing them. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.cluster.alerts import FAULT, SETTLE_S
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.units import SECOND

@@ -4,8 +4,6 @@ A task's state follows its allocation in the same transaction, and each update s
 acknowledges it. Updates therefore survive leader changes and garbage collection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Writes for frameworks and their roles. Their tasks are in framework_tasks.py."""
 
-from __future__ import annotations
-
 from nomadpy.models.frameworks.framework import Framework, FrameworkKey, FrameworkRole
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.state import schema

@@ -5,8 +5,6 @@ now, and a deadline keeps its distance from the event that set it. The rules are
 one needs a new log format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """Count the distinct host names of a quota's jobs. Jobs can share a name, so this cannot be a table sum."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.models.jobs.job import Job

@@ -4,8 +4,6 @@ A volume is ready once its node reports it, and unavailable while the node is do
 placements are applied, and a replacement allocation inherits its predecessor's claim.
 """
 
-from __future__ import annotations
-
 import hashlib
 import uuid
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Reads and writes for cluster images."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

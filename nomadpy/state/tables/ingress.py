@@ -4,8 +4,6 @@ A host name belongs to one namespace, with every path below it. A wildcard confl
 namespace, each path of a host belongs to one service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from nomadpy.models.jobs.job import Job, proxied_services_of

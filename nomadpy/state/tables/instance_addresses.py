@@ -3,8 +3,6 @@
 Every node's local bridge has the same subnet, so on another node such an address leads to a different task.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation

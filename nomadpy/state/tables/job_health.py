@@ -1,7 +1,5 @@
 """Writes for job health records and the webhook's queue."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 

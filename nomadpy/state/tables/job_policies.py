@@ -1,7 +1,5 @@
 """Writes for admission policies."""
 
-from __future__ import annotations
-
 from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.state.engine.transaction import Transaction

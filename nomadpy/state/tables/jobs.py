@@ -4,8 +4,6 @@ Statuses and summaries are derived in derive.py. ModifyIndex advances on every w
 only when the job's content changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Writes of the cluster's CA, and of join tokens and their history."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.root_key import RootKey

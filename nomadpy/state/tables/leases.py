@@ -1,7 +1,5 @@
 """Writes of allocation leases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Writes for namespaces. A namespace that is in use cannot be deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.jobspec.validation.error_list import format_errors

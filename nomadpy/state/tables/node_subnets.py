@@ -4,8 +4,6 @@ Rows are keyed by subnet and never deleted. So a subnet cannot have two owners, 
 a complete update for a node that knows the table up to that index.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network

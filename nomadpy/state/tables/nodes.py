@@ -3,8 +3,6 @@
 Source: upsertNodeTxn, UpdateNodeStatus, UpdateNodeDrain, UpdateNodeEligibility in nomad/state/state_store.go of Nomad.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

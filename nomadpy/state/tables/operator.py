@@ -1,7 +1,5 @@
 """Writes of cluster-wide data: scheduler and autopilot settings, root keys, the cluster's id."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.jobspec.bound_volumes import BOUND_VOLUMES_FORMAT

@@ -1,7 +1,5 @@
 """Record each periodic job's last launch, so that a new leader neither repeats nor misses one."""
 
-from __future__ import annotations
-
 from nomadpy.jobspec.children import launch_of
 from nomadpy.models.jobs.job import Job
 from nomadpy.state import schema

@@ -4,8 +4,6 @@ The plan applier has already checked them. A plan that can no longer be applied,
 used up, is skipped without affecting the rest of the batch. Source: UpsertPlanResults in nomad/state/state_store.go of Nomad.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -8,8 +8,6 @@ Only claims that a job does not already hold are checked. A job that was registe
 and rescheduled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple

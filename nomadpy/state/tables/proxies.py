@@ -4,8 +4,6 @@ Every node proxies every service, so a port or host name belongs to one service 
 define the same proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace

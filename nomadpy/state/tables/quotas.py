@@ -4,8 +4,6 @@ The check runs when the log is applied, so concurrent writes and quota changes a
 (schema.py), so the check is a lookup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.allocations.allocation import Allocation

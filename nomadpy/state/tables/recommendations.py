@@ -1,7 +1,5 @@
 """Writes for recommendations and task usage. Both are deleted with their job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

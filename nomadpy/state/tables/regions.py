@@ -3,8 +3,6 @@
 The `copies` table lists the replicated rows. Replication never deletes any other row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find the instances that a release's trials keep from getting requests."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -1,7 +1,5 @@
 """Reads and writes for the releases of stacks. Apart from scalings, only a stack's newest release can be unfinished."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.stacks.history import DEPLOYED, FAILED, MAX_RELEASES, SUBMITTED, SUPERSEDED

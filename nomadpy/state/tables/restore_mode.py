@@ -4,8 +4,6 @@ The command adds these settings to the snapshot before any server loads it, so t
 knows of the original's jobs, channels and credentials. `cluster set` cannot create them.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.cluster.settings import BACKUPS_FENCED, REHEARSAL, RESTORE_HOLD, Fence

@@ -4,8 +4,6 @@ A restore does not rewind the processes that hold locks. Handing a lock back to 
 would let a database promote a replica that lacks the latest commits.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

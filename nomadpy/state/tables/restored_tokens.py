@@ -3,8 +3,6 @@
 Rolling them back would revive deleted tokens, and lock out an operator whose token is newer than the snapshot.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.state import schema

@@ -5,8 +5,6 @@ launch times. If the running cluster does not know what became of a run, as on n
 decides whether to retry it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.allocations import interruptions

@@ -3,8 +3,6 @@
 The leader decides what to archive and what to delete (server/workloads/runs/archive_plan.py).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

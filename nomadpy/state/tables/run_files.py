@@ -1,7 +1,5 @@
 """Reads and writes for the blobs of run files, and for the results that clients report."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Results expire by the retention clock, which adds up the monotonic time that lea
 therefore neither delete them early nor keep them forever. Changing a limit here needs a new log format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from nomadpy.jobspec.children import MAX_QUEUED

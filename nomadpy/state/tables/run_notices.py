@@ -1,7 +1,5 @@
 """The queue of results to send to channels. The entry that records a result also queues its notice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

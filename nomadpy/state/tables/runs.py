@@ -4,8 +4,6 @@ The entry that starts a job opens its run, and the entry that ends it records th
 collection can come in between. A finished run is never written again. If its job runs again, that is a new run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import uuid
 

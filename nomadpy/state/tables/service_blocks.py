@@ -1,7 +1,5 @@
 """Trace a registration back to its `service` block, and keep proxies away from ports that its allocation does not own."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 

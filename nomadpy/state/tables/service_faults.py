@@ -1,7 +1,5 @@
 """Writes for the active and recent faults on services."""
 
-from __future__ import annotations
-
 from nomadpy.models.faults import SERVICE_KINDS, StoredFault
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.runtime.units import SECOND

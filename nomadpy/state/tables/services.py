@@ -5,8 +5,6 @@ removed when their allocation ends or their node is down or disconnected. The cl
 that it saw and reports again on a mismatch, so a running task's registrations always come back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec

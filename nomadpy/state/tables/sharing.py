@@ -1,7 +1,5 @@
 """Which namespaces a caller's flat Consul names and keys resolve in."""
 
-from __future__ import annotations
-
 from nomadpy.models.access.namespace import EVERYONE, Namespace
 from nomadpy.state import schema
 from nomadpy.state.engine.table import selected

@@ -1,7 +1,5 @@
 """Reads and writes of agent certificates, revocations and the CA rotation. All of it requires log format 10."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

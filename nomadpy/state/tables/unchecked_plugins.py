@@ -5,8 +5,6 @@ format 11, by finalization or by a restore, those blocks are marked `ignored`. T
 reverts and dispatches, and only a new submission removes it. Until then, the same rule is evaluated on demand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ A failed check-and-set is a result (`Written.conflict`) and not an error, becaus
 see. Lock ownership is decided here in log order, and the leader decides when a lock expires.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Rows are keyed by address, so one cannot have two owners. The address is derived
 a service that is purged and registered again usually keeps it, and a freed address is rarely reassigned soon.
 """
 
-from __future__ import annotations
-
 import hashlib
 from ipaddress import IPv4Network
 

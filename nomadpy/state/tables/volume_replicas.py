@@ -1,7 +1,5 @@
 """Reads and writes for the replicas of host volumes, and for the epochs that order requests about them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace

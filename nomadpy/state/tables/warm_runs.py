@@ -5,8 +5,6 @@ gives that worker the next run. A run therefore takes two entries, and a new lea
 only if it names the worker's session and the run's current execution, so a run has one result however often it executes.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 

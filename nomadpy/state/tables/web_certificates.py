@@ -1,7 +1,5 @@
 """Writes for ingress certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate

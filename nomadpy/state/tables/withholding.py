@@ -4,8 +4,6 @@ Such an instance may well work, so it is withheld only while another one can tak
 KV sessions that depend on them continue.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator, Sequence
 

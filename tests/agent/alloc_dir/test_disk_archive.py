@@ -1,7 +1,5 @@
 """Ephemeral disk archives round-trip, and a malicious archive cannot write outside its destination."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

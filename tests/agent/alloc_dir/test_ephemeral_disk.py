@@ -1,7 +1,5 @@
 """Sticky and migrating ephemeral disks pass an allocation's data to its replacement."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

@@ -1,7 +1,5 @@
 """Reading an allocation's files: recorded responses and path escapes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Files that a task controls are opened only where they really are inside its directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Task directories on a real disk: layout, modes, secrets, escaping symlinks and removal."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parsing artifact sources, checksums and destinations."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Fetch artifacts from a real web server and a real git repository into a task's directory."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """Unpacking untrusted archives."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import io

@@ -1,7 +1,5 @@
 """Fingerprinting and reserving operator-declared devices."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

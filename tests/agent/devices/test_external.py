@@ -1,7 +1,5 @@
 """External device plugins: the sample, and plugins that crash, hang or violate the protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

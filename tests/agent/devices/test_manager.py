@@ -1,7 +1,5 @@
 """The device manager with multiple plugins."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """NVIDIA GPU detection with a fake /proc, /sys and nvidia-smi."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

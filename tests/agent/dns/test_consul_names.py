@@ -1,7 +1,5 @@
 """Names in the `consul` domain. Record shapes and response codes are those of Consul 1.7.3."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

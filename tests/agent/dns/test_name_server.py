@@ -1,7 +1,5 @@
 """The proxy process's DNS server, on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """DNS queries and responses in wire format."""
 
-from __future__ import annotations
-
 import random
 
 import dns.flags

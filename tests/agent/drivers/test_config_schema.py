@@ -1,7 +1,5 @@
 """Decoding a task's untyped config from JSON, YAML or HCL into the driver's struct."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

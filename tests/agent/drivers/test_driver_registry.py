@@ -1,7 +1,5 @@
 """Building drivers from plugin blocks."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

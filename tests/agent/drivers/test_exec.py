@@ -1,7 +1,5 @@
 """The exec driver on a real runtime: operator settings and unsupported hosts."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Work that the host interrupts is reported as interrupted, and finished work is not. Real processes and containers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The mock driver on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Real processes. To simulate an agent crash, the driver runs in a subprocess that gets SIGKILL."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -4,8 +4,6 @@ The tests simulate systemd: they put the agent in service cgroups, in the hierar
 every process in them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

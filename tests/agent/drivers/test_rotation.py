@@ -1,7 +1,5 @@
 """The rotated log files of a task."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A probe that times out on a busy host is retried, and never becomes a permanent or empty error."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

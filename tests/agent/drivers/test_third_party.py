@@ -1,7 +1,5 @@
 """Bugs in third-party drivers do not affect the agent."""
 
-from __future__ import annotations
-
 import sys
 import types
 from importlib.metadata import EntryPoint

@@ -1,7 +1,5 @@
 """Host volumes in real tasks: bind mounts for containers, symlinks for plain processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

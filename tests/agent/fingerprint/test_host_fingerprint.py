@@ -1,7 +1,5 @@
 """This host's fingerprint, compared with the attribute names of a recorded Nomad node."""
 
-from __future__ import annotations
-
 import inspect
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Issuing, storing and renewing task certificates and tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 from pathlib import Path

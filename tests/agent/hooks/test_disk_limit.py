@@ -1,7 +1,5 @@
 """Disk limits: when an allocation fails, when it is only warned, and how often usage is measured."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from types import SimpleNamespace

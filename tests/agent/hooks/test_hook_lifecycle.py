@@ -1,7 +1,5 @@
 """The hook lifecycle in a full agent: ordering, results, requests, failures and agent crashes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

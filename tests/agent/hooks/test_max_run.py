@@ -1,7 +1,5 @@
 """Batch allocations are stopped when they exceed their maximum run time."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.models.allocations.allocation import TaskState

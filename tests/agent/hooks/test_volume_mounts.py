@@ -1,7 +1,5 @@
 """Resolving a task's volume_mount blocks to host directories."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

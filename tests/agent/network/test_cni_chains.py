@@ -1,7 +1,5 @@
 """CNI plugin chains and resolver files, without a real network."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

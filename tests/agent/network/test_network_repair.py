@@ -1,7 +1,5 @@
 """Network fingerprinting and repair, with real CNI plugins in a private network namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

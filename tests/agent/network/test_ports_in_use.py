@@ -1,7 +1,5 @@
 """A port in use by a host process is not mapped to an allocation."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's capacity never falls below what is already allocated."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Fetching and renewing the node's signed identity."""
 
-from __future__ import annotations
-
 import asyncio
 
 import jwt

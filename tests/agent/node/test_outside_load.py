@@ -1,7 +1,5 @@
 """A client reports outside load that lasts, and nothing else."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

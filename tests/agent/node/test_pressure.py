@@ -1,7 +1,5 @@
 """Detecting, clearing and reporting resource pressure on a node."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.agent.node.pressure import Pressure, PressureLimits, under_pressure, used_percent

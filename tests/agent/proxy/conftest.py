@@ -1,7 +1,5 @@
 """Fixtures for tests of the proxy process."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Which instance gets a connection, and which listeners open and close."""
 
-from __future__ import annotations
-
 import collections
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which requests an exposed path lets through."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.agent.proxy.exposed import route

@@ -1,7 +1,5 @@
 """Extracting the host name from a connection's first bytes: complete, partial or malformed."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 

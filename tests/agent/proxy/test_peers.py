@@ -1,7 +1,5 @@
 """Authorization and data transfer between two proxies that use task certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

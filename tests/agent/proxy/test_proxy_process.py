@@ -1,7 +1,5 @@
 """The proxy process with real sockets: routing, retries, queueing, draining and upgrades."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -511,7 +509,7 @@ async def http_response(port: int, name: str, tls: ssl.SSLContext | None = None)
             await asyncio.sleep(0.05)
             writer.write(f"st: {name}\r\n\r\n".encode())
             text = (await reader.read(-1)).decode()
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return ""
         writer.close()
         return text

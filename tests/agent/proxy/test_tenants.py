@@ -1,7 +1,5 @@
 """A real proxy process keeps tenants apart: restricted lookups, the ingress port, and tables of a restarting agent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

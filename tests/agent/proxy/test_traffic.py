@@ -1,7 +1,5 @@
 """Service traffic reports from nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

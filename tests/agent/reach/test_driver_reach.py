@@ -1,7 +1,5 @@
 """What each driver option lets an ordinary namespace token reach. An option without a row fails the test."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, NamedTuple

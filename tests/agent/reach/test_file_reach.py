@@ -1,7 +1,5 @@
 """What each artifact and volume option lets an ordinary namespace token reach. An option without a row fails the test."""
 
-from __future__ import annotations
-
 import io
 import os
 import stat

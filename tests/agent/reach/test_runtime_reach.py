@@ -1,7 +1,5 @@
 """What the options of `podman`, `java` and `qemu` let a namespace token reach. An option without a row fails the test."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError, TaskVolume

@@ -1,7 +1,5 @@
 """What each template function and option lets an ordinary namespace token reach. One without a row fails the test."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

@@ -1,7 +1,5 @@
 """The usage samplers, on this host and the test's own processes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Groups of several tasks, restarts, signals and failures, through a whole agent with a scripted driver."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

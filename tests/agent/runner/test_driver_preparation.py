@@ -1,7 +1,5 @@
 """A driver that downloads before starting a task, in a full agent on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Deriving task order and allocation status from task states."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.agent.runner.lifecycle import (

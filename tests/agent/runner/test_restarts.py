@@ -1,7 +1,5 @@
 """Restart policy decisions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Passing allocated devices to tasks, in a full agent with a scripted driver."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

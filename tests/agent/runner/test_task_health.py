@@ -1,7 +1,5 @@
 """A task's built-in health check during a deployment, in a full agent on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """The task state machine: its instructions, task events and invariants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Server selection, failover and which requests are retried."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

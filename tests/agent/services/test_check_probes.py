@@ -1,7 +1,5 @@
 """Health checks against real servers on loopback, and the rules around them."""
 
-from __future__ import annotations
-
 import asyncio
 import http.server
 import socket

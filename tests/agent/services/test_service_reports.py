@@ -1,7 +1,5 @@
 """What a restarted agent reports of services whose checks have yet to run again."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

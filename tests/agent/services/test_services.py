@@ -1,7 +1,5 @@
 """Service registration and health checks in a full agent."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The agent's database survives crashes and corruption."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Reading rotated logs while they grow, rotate and disappear."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

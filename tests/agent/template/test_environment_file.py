@@ -1,7 +1,5 @@
 """Variables of templates with `env = true`, as Nomad reads them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Render workers enforce time and memory limits without affecting the next template."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 consul_template.jsonl has the output of consul-template 0.41 with CT_X="env x", or part of its error message.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Templates in a full agent: when files are written and how tasks are notified."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Template paths, file ownership, wait times and change modes."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Values of variables reach a task only where its definition puts them."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

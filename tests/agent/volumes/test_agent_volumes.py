@@ -1,7 +1,5 @@
 """Host volumes in a full agent: reporting them, and mounting existing or missing ones."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Host volume plugins, with real directories and with scripts that succeed, fail, hang or flood their output."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

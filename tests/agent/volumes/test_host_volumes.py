@@ -1,7 +1,5 @@
 """A node's host volumes: server requests, persistence and availability to jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

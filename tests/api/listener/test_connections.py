@@ -1,7 +1,5 @@
 """The fast path for simple reads has the same responses and limits as aiohttp."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Malicious requests: oversized, deeply nested, ambiguous or cross-site."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

@@ -1,7 +1,5 @@
 """Sockets, TLS and limits of the API server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

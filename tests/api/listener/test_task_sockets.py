@@ -1,7 +1,5 @@
 """Task API sockets: long paths, reopening, and access when client certificates are required."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

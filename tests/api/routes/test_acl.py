@@ -1,7 +1,5 @@
 """ACL routes: the resulting RPCs, and consistency between path and body."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

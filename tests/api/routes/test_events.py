@@ -1,7 +1,5 @@
 """/v1/event/stream: recorded output, errors and server-sent events."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.runtime.errors import ConnectionLostError, EventsGoneError, PermissionDeniedError

@@ -1,7 +1,5 @@
 """The exec websocket: both directions, handshake, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from urllib.parse import quote

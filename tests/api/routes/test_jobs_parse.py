@@ -1,7 +1,5 @@
 """/v1/jobs/parse: request options and errors."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """HTTP routes for auth methods, binding rules and logins."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.api.context import LOGINS_AT_ONCE

@@ -1,7 +1,5 @@
 """The metrics registry: intervals, aggregates and both output formats."""
 
-from __future__ import annotations
-
 import json
 import re
 import statistics

@@ -1,7 +1,5 @@
 """Variable routes: the resulting RPCs and conflict responses."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Host volumes over HTTP: what reaches the servers."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`acl ...`: what is sent, what is shown, and where a secret appears."""
 
-from __future__ import annotations
-
 import io
 import json
 import pathlib

@@ -1,7 +1,5 @@
 """`config validate` detects each file's type from its content."""
 
-from __future__ import annotations
-
 import pathlib
 
 import pytest

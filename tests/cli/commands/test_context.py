@@ -1,7 +1,5 @@
 """Named contexts select a cluster, and their tokens go nowhere else."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

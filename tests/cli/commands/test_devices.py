@@ -1,7 +1,5 @@
 """Devices in `node status` and `alloc status`."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

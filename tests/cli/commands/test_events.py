@@ -1,7 +1,5 @@
 """Requests and output of `event stream` and `monitor`."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """`login`, `acl auth-method` and `acl binding-rule`: requests, output and the browser callback."""
 
-from __future__ import annotations
-
 import json
 import threading
 import urllib.error

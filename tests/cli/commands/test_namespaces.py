@@ -1,7 +1,5 @@
 """`namespace ...` and `node pool ...`: specification files, requests and output."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 from typing import Any

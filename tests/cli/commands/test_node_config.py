@@ -1,7 +1,5 @@
 """`node config`, `node meta` and `config validate`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

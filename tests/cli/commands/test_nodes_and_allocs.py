@@ -1,7 +1,5 @@
 """Allocation, node, deployment, evaluation and server commands."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

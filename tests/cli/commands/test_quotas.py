@@ -1,7 +1,5 @@
 """`quota ...`: specification files, requests and output."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 import re

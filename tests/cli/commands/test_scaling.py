@@ -1,7 +1,5 @@
 """Output of the scaling policy commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests and output of `service ...` and `alloc checks`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.cli.faking import fake_agent, recorded, run

@@ -1,7 +1,5 @@
 """-token and NOMAD_TOKEN work with every command that calls an agent."""
 
-from __future__ import annotations
-
 import importlib
 import pathlib
 

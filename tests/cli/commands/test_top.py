@@ -1,7 +1,5 @@
 """`top`, as a single table and as an interactive screen."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """`ui`: URLs of the web UI and of individual objects."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.cli.commands.acl import login_callback

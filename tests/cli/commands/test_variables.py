@@ -1,7 +1,5 @@
 """`var ...` and `operator root keyring ...`: requests, output and running commands under a lock."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

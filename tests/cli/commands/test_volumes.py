@@ -1,7 +1,5 @@
 """`volume ...`: specification files, requests and output."""
 
-from __future__ import annotations
-
 import io
 import json
 import pathlib

@@ -1,7 +1,5 @@
 """Completion candidates, and completion in real shells."""
 
-from __future__ import annotations
-
 import os
 import pathlib
 import shutil

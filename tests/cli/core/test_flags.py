@@ -1,7 +1,5 @@
 """The parser accepts Go-style flags anywhere on the command line."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

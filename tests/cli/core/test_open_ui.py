@@ -1,7 +1,5 @@
 """-ui opens the page of what a command shows."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.cli.faking import fake_agent, run

@@ -1,7 +1,5 @@
 """User-supplied names cannot control the terminal, break a line or crash a command."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

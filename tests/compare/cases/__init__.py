@@ -4,8 +4,6 @@ A line is `NAME :: TEXT`. In the text, `; ` and the spaces inside braces stand f
 per alternative, named `NAME/a` and `NAME/b`. A line that starts with spaces continues the one before it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

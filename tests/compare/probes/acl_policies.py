@@ -1,7 +1,5 @@
 """Which ACL policies are accepted, how they are read, and what they grant."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 import json

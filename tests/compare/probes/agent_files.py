@@ -1,7 +1,5 @@
 """Which agent configurations are accepted, and the values that take effect."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """What tasks keep when the agent restarts under them."""
 
-from __future__ import annotations
-
 from tests.compare.agent import until
 from tests.compare.jobs import SECOND, check, daemon, group, ports, run, service, task, template
 from tests.compare.probes.environment import run_in_scope

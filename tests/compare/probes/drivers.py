@@ -1,7 +1,5 @@
 """What a task sees under each driver and network mode: variables, user, directories, mounts and name resolution."""
 
-from __future__ import annotations
-
 import re
 
 from tests.compare.jobs import daemon, group, pairs, run, sections, template

@@ -1,7 +1,5 @@
 """The variables that the agent sets, and which names each field of a task can interpolate."""
 
-from __future__ import annotations
-
 import base64
 
 from tests.compare.jobs import (

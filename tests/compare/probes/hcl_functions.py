@@ -1,7 +1,5 @@
 """The functions and operators of job files, with arguments of every type."""
 
-from __future__ import annotations
-
 from tests.compare.cases import cases, lines
 from tests.compare.job_reading import parse
 from tests.compare.registry import probe

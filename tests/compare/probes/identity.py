@@ -1,7 +1,5 @@
 """Workload identities: their files, variables and claims."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -4,8 +4,6 @@ An observation is the level whose value appeared, or `literal`. Where the field'
 happened to the job: `rejected`, `not placed`, `fails` or `runs`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import urllib.parse
@@ -102,7 +100,7 @@ def _observe(agent, case, requests):
     path = f"/v1/job/{urllib.parse.quote(job['ID'], safe='')}"
     try:
         evaluation = agent.call("/v1/jobs", {"Job": job})["EvalID"]
-    except (ApiError, ConnectionResetError):
+    except ApiError, ConnectionResetError:
         return "rejected"
     try:
         if evaluation:
@@ -119,7 +117,7 @@ def _observe_alloc(alloc, case, job, requests):
     evidence, outcome = [], "runs"
     try:
         _exercise(alloc, case, job, requests, evidence)
-    except (TimeoutError, RuntimeError):
+    except TimeoutError, RuntimeError:
         outcome = "fails"
     text = "\n".join([*evidence, CALLS.read_text(), *requests.copy()])
     values = re.findall(rf"{case.marker}x(job|group|task|node|)", text.lower())

@@ -1,7 +1,5 @@
 """How job files are parsed, which defaults they get, and which values are accepted. No job runs."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Task events and restart behavior."""
 
-from __future__ import annotations
-
 from tests.compare.agent import until
 from tests.compare.jobs import SECOND, daemon, group, run, task, template
 from tests.compare.registry import probe

@@ -1,7 +1,5 @@
 """Registered services and their checks."""
 
-from __future__ import annotations
-
 from tests.compare.agent import until
 from tests.compare.jobs import (
     SECOND,

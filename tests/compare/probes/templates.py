@@ -1,7 +1,5 @@
 """Template functions, with missing keys, zero values and strings where numbers are expected: template_cases.txt."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A real cluster of Nomad or nomadpy agents in a sandbox, as a target for sequences."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`./run compare --sequences`: play sequences on both programs, and shrink those that go wrong."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import re

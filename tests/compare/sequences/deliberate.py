@@ -1,7 +1,5 @@
 """Recognize the deliberate differences. Each rule is named after a row in docs/reference/differences.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

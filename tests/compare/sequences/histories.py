@@ -1,7 +1,5 @@
 """Play sequences in as few clusters as possible, and store Nomad's histories."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

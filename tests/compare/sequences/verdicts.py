@@ -1,7 +1,5 @@
 """Find the steps in which two histories differ, and shrink a sequence to the steps that matter."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """`./run compare --swarm`: record what Swarm's containers see, and report where ours see something else."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Deploy the stack files on one orchestrator in the sandbox, and observe their containers through Docker."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

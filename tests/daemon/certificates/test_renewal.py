@@ -1,7 +1,5 @@
 """Certificate renewal. An unusable certificate never replaces the current one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

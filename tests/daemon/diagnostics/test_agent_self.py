@@ -1,7 +1,5 @@
 """/v1/agent/self shows the configuration without its secrets."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

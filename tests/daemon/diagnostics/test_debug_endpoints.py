@@ -1,7 +1,5 @@
 """Debug endpoints of a running agent: schedulers, host data, stacks, reload and redaction."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.error

@@ -1,7 +1,5 @@
 """GET /v1/agent/doctor: the findings of a running agent, their cache and their time limit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The agent's log file: contents, rotation and access."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """On-demand metrics for the state machine, host and interpreter, and RPC metric names."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Series, labels and types that Nomad 1.11.3 reports after the same job."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

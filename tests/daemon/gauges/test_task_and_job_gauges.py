@@ -1,7 +1,5 @@
 """Per-task and per-group gauges: their series, their removal, and how often drivers are queried."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

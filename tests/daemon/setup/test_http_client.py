@@ -1,7 +1,5 @@
 """Requests to identity providers: CA trust, redirects, timeouts and size limits."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

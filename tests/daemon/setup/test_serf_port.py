@@ -1,7 +1,5 @@
 """Servers can be joined by the Serf port of their configuration, as on Nomad."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

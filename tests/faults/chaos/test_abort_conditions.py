@@ -1,7 +1,5 @@
 """Conditions that abort a run."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.chaos.experiment.abort_conditions import FEWEST, Watch, parse_condition

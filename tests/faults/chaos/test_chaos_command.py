@@ -1,7 +1,5 @@
 """`nomadpy chaos` against a small web service, with real processes and faults."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

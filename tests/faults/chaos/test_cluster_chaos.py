@@ -1,7 +1,5 @@
 """`nomadpy chaos` on the README's cluster: reports, rejections and cleanup."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

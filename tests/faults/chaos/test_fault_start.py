@@ -1,7 +1,5 @@
 """A fault's recorded start is never after its injection, and its end is reported accurately."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

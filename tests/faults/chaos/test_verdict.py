@@ -1,7 +1,5 @@
 """The verdict for each fault."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.chaos.experiment.report import cells

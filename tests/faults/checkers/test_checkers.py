@@ -1,7 +1,5 @@
 """Valid and invalid example histories for counters, lists, sets, statistics and logs."""
 
-from __future__ import annotations
-
 import pytest
 from jepsen_style.checkers.logs import check_logs
 from jepsen_style.checkers.performance import check_liveness, check_perf, longest_outage

@@ -1,7 +1,5 @@
 """Valid and invalid example histories for the task checkers. Times are in milliseconds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Valid and invalid example histories for locks and blocking queries. Times are in milliseconds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Every checker accepts random valid histories and rejects randomly corrupted ones."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Write outages are attributed to the faults that caused them."""
 
-from __future__ import annotations
-
 import pytest
 from jepsen_style.checkers.recovery import UNHEALED, by_nemesis, check_recovery, outages
 

@@ -1,7 +1,5 @@
 """Register linearizability: examples, and a comparison with brute force."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

@@ -1,7 +1,5 @@
 """Each soak checker accepts a valid run and rejects one with the bug that it targets."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

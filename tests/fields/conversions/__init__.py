@@ -1,7 +1,5 @@
 """Functions that pass a block through the code that uses it, and return what the next component or program receives."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

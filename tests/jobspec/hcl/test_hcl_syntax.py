@@ -31,7 +31,7 @@ def _accepted_by_go(text: str) -> bool:
         pygohcl.loads(text)
     except pygohcl.HCLParseError:
         return False
-    except (ValueError, pygohcl.HCLInternalError):
+    except ValueError, pygohcl.HCLInternalError:
         pass  # parsed, but not convertible to Python values
     return True
 

@@ -1,7 +1,5 @@
 """Real-world job files: input is preserved, and errors include a position."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

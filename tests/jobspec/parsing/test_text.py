@@ -1,7 +1,5 @@
 """Job source parsing (parse.py) and interpolation (interpolate.py)."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pathlib
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Launches of ISO 8601 repeating intervals."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import UTC, datetime
 

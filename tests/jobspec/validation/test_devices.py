@@ -1,7 +1,5 @@
 """Validation of device shares and NUMA placement."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

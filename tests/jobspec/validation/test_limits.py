@@ -1,7 +1,5 @@
 """Limits on the size of a job, and numbers that Go's clients could not read back."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.jobspec.parsing.decode import decode

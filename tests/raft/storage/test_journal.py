@@ -1,7 +1,5 @@
 """The journal on an in-memory disk: what a crash may lose, and which corruption must prevent startup."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

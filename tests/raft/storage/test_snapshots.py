@@ -1,7 +1,5 @@
 """Snapshots are staged, fully verified and installed atomically."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 

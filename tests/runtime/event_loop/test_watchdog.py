@@ -1,7 +1,5 @@
 """A stall of the event loop is logged with its cause and counted."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

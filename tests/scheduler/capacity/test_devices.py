@@ -1,7 +1,5 @@
 """Device and core assignment, without double allocation."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.jobs.constraint import Affinity

@@ -1,7 +1,5 @@
 """Devices and cores from one NUMA node, and shares that never add up to more than a device."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 

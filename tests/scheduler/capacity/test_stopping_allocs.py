@@ -1,7 +1,5 @@
 """A stopping allocation holds its resources until its client reports that it exited."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """On generated clusters, following a suggestion places the job, and rebalancing improves its goal and then stops."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter

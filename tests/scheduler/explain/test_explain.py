@@ -1,7 +1,5 @@
 """Placement explanations: each obstacle with the node's value, the closest match, and a suggested fix."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

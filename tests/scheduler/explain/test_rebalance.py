@@ -1,7 +1,5 @@
 """Rebalancing stays within its budget, improves the cluster and matches its prediction."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What-if predictions match the real outcome and do not change the state."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The gpu-aware algorithm keeps CPU and memory available for free devices."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

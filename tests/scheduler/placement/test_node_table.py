@@ -1,7 +1,5 @@
 """Caching nodes between scheduler passes never changes a decision."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Placement avoids outside load, but never leaves a job unplaced or evicts anything because of it."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

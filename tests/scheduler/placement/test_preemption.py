@@ -1,7 +1,5 @@
 """Preemption happens only when allowed and needed, and at the lowest cost."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Every eviction is needed, allowed and no more costly than the alternatives."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import combinations

@@ -1,7 +1,5 @@
 """How nodes are ranked by the algorithms, in the cluster and in a node pool."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.cluster.operator import GPU_AWARE, SCHEDULER_ALGORITHMS

@@ -1,7 +1,5 @@
 """Scheduling dynamic host volumes: access modes, per-allocation volumes and sticky volumes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Canaries run alongside the old version until promotion, and stop if their deployment fails."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """System job rollouts: in steps, gated by health, canaries first."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Scaling decisions: single cases, and random policies under random load."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """Scaling policies in the Nomad Autoscaler's format."""
 
-from __future__ import annotations
-
 import random
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Which counts a job gets when it is run again after it was scaled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """RPC forwarding from any server: writes run exactly once on the leader, and node calls run on their node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

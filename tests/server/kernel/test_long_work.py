@@ -1,7 +1,5 @@
 """Long computations run off the event loop, with limited concurrency."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

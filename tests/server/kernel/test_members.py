@@ -1,7 +1,5 @@
 """Server discovery, bootstrapping and failure detection."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

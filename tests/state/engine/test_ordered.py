@@ -1,7 +1,5 @@
 """Sorted keys and spans, against sorted lists."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from hypothesis import given, settings

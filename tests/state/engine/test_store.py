@@ -1,7 +1,5 @@
 """The store: transactions, snapshots, the change feed, table indexes."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.fsm.commands import (

@@ -1,7 +1,5 @@
 """Table examples, and a comparison with a plain dict."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

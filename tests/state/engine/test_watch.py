@@ -1,7 +1,5 @@
 """Watches fire once, and only for matching changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.fsm.commands import (

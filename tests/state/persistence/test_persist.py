@@ -1,7 +1,5 @@
 """State round-trips with job sharing intact, and a corrupt stream is rejected."""
 
-from __future__ import annotations
-
 import contextlib
 
 import msgspec

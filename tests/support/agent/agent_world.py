@@ -1,7 +1,5 @@
 """The agent test environment: a simulated driver, in-memory servers, an event loop clock and job builders."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable

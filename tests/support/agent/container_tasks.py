@@ -1,7 +1,5 @@
 """Helpers for Docker driver tasks: an allocation directory, logs and polling."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A scripted device plugin."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

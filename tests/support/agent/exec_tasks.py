@@ -1,7 +1,5 @@
 """Tasks of the exec driver for tests."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

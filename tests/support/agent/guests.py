@@ -1,7 +1,5 @@
 """The smallest programs for the `java` and `qemu` drivers. Both print `up`, and `bye` when asked to shut down."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Hooks that record their calls."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

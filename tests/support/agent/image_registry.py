@@ -1,7 +1,5 @@
 """An image registry on loopback for pull tests. Images are built from the host's busybox."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import gzip

@@ -1,7 +1,5 @@
 """Helpers for raw_exec tasks: an allocation directory, logs and polling."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

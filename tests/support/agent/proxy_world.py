@@ -1,7 +1,5 @@
 """A real proxy process, and instances behind it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """What the tables in tests/agent/reach/ share: the hardened settings of the manual, and the options of a schema."""
 
-from __future__ import annotations
-
 import typing
 
 import msgspec

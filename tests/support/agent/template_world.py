@@ -1,7 +1,5 @@
 """A world whose servers hold variables and services, for tests of templates through a whole agent."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

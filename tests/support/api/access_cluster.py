@@ -1,7 +1,5 @@
 """A real cluster with a token for each kind of caller, and requests for the rows of access_table.py."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -172,7 +170,7 @@ async def cluster(directory: Path, client_config: str = "") -> AsyncIterator[Clu
                         value = (
                             condition(json.loads(response.body)) if response.status == 200 else None
                         )
-                    except (aiohttp.ClientError, ValueError):
+                    except aiohttp.ClientError, ValueError:
                         value = None
                     if value:
                         return value

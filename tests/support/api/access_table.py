@@ -3,8 +3,6 @@
 Capabilities match Nomad's for the same routes. Comments explain routes that differ or are our own.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 OPEN = ""

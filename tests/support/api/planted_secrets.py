@@ -1,7 +1,5 @@
 """A real cluster in which a different marked secret has been supplied in each possible way."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

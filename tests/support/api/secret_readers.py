@@ -1,7 +1,5 @@
 """Collect everything that one reader can get from a cluster of planted_secrets.py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

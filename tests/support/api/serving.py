@@ -1,7 +1,5 @@
 """A real API server on loopback with a fake Caller and node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pathlib

@@ -1,7 +1,5 @@
 """A fake agent with canned responses, and an in-process CLI runner."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import pathlib

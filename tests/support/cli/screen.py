@@ -1,7 +1,5 @@
 """A pseudoterminal and a minimal screen emulator for CLI tests."""
 
-from __future__ import annotations
-
 import codecs
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Parse fenced blocks, headings and links from Markdown documents."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path

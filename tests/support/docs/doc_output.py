@@ -5,8 +5,6 @@ Every line shown must match a line of the real output, in any order. Spacing, ti
 one shown. Later commands on the page are run with those values, as a reader would copy them from the screen.
 """
 
-from __future__ import annotations
-
 import re
 
 _UUID = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"

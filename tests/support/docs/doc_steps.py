@@ -1,7 +1,5 @@
 """Turn a page into the steps that its reader takes. CONTRIBUTING.md describes the conventions."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path

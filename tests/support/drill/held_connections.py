@@ -76,6 +76,6 @@ def _outcome(use, *arguments):
         use(*arguments)
     except TimeoutError:
         return "hangs"
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return "closed"
     return "works"

@@ -1,7 +1,5 @@
 """Builders for example histories, one operation per call: (process, start, end, f, ...). Times are in milliseconds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.faults.history import NEMESIS, History, Op

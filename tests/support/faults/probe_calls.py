@@ -1,7 +1,5 @@
 """Requests as a probe records them, for tests."""
 
-from __future__ import annotations
-
 from nomadpy.faults.history import Call, Op
 
 MS = 1_000_000

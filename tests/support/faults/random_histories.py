@@ -4,8 +4,6 @@ Operations take effect sequentially at known times, which determine their result
 later end, so that many overlap. Corruptions rely on these known effects, never on the checkers.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Random histories of locks with a TTL."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Random histories of registers, counters, lists and sets."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Sequence

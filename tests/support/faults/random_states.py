@@ -1,7 +1,5 @@
 """Random histories for the capacity, deployment, leak and common checkers."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

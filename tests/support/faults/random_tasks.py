@@ -1,7 +1,5 @@
 """Random task histories: the desired and actual state at each observation."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import itertools

@@ -1,7 +1,5 @@
 """Random histories of blocking queries."""
 
-from __future__ import annotations
-
 import bisect
 import random
 from typing import Any

@@ -4,8 +4,6 @@ A recorded case must decode forever, so it is never rewritten. When a command ga
 field's default.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.fsm import commands as c

@@ -1,7 +1,5 @@
 """Small valid objects, and a state machine that is driven by commands, for the tests of state and fsm."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.fsm.apply import StateMachine

@@ -1,7 +1,5 @@
 """Record results through the log without a server: a job with one worker, and what the archiver would propose."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

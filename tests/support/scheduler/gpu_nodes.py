@@ -1,7 +1,5 @@
 """Nodes with GPUs for tests."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.jobs.resources import Attribute

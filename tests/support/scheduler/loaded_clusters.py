@@ -1,7 +1,5 @@
 """Nodes with outside load, and generated clusters and jobs for testing advice."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Worlds where jobs may evict each other."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models.cluster.operator import PreemptionConfig

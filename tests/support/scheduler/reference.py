@@ -4,8 +4,6 @@ It checks one node at a time, recomputes everything for each choice, and shares 
 selects only the node: `place` takes ports, cores and IDs from the real scheduler's allocation.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import math
 import re

@@ -1,7 +1,5 @@
 """A small cluster on the real state store, for scheduler tests: register, schedule, apply, report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A server with access control, and callers with tokens."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

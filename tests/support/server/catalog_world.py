@@ -1,7 +1,5 @@
 """Helpers for tests of Consul's view of the catalog."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

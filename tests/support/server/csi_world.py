@@ -1,7 +1,5 @@
 """A server and real clients with simulated CSI plugins, on virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

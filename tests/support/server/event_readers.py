@@ -1,7 +1,5 @@
 """Readers of the event stream of simulated servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A test framework that records events and responds to offers with a given policy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """A fake identity provider: signing keys and published documents."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jwt

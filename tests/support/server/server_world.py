@@ -1,7 +1,5 @@
 """The server test environment: full servers on simulated networks and disks, with scripted nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Real RaftNodes on virtual time, with clients, faults and continuous safety checks."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

@@ -1,7 +1,5 @@
 """Several regions on one simulated network."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A simulated cluster with real certificates, and what an operator does to it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The web UI pages that tests open. Names in braces refer to objects from ui_stage.py."""
 
-from __future__ import annotations
-
 PAGES = [
     "/",
     "/jobs",

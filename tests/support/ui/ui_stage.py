@@ -1,7 +1,5 @@
 """The cluster for browser tests, with data for every page."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Hosts created by `cluster init` and `cluster join` on loopback addresses, each running a chosen version."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Run a single server-and-client agent on a data directory, and dump its state through the API."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

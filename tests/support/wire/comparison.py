@@ -7,8 +7,6 @@ type, and no stable value differs. Values that cannot be equal (ids, times, inde
 on the machine) are compared by type only. Error messages are compared exactly and counted separately.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import pathlib

@@ -1,7 +1,5 @@
 """A fresh `nomadpy agent -dev` for API compatibility tests."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Generate the OpenAPI 3.1 document from the route table, the access matrix and the API structs."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json

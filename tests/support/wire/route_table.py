@@ -11,8 +11,6 @@ body, reply: structs from nomadpy.models and nomadpy.api.bodies. `[]X` is a list
 a 501 or an explanatory error, `missing` is always 404, `-` is empty, and `204` is that status.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Replace the bind sources in a "create container" request with ones that are safe to mount. All functions block."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -3,8 +3,6 @@
 When a task sets any of these options, Docker generates the whole file, so it has to be given the group's entries too.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """The name and labels that tie a container to its task. Pure."""
 
-from __future__ import annotations
-
 import fnmatch
 
 from nomadpy.agent.drivers.base import (

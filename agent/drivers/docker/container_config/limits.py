@@ -1,7 +1,5 @@
 """Build a container's resource limits, namespaces, devices and capabilities. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.agent.drivers.base import (

@@ -3,8 +3,6 @@
 `resolve` resolves symlinks on the host.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Check a task's Docker options against the operator's permissions. Pure."""
 
-from __future__ import annotations
-
 import fnmatch
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Map a task's port labels to container ports. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.agent.drivers.base import (
     TaskConfig,
 )

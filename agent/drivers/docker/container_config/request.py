@@ -4,8 +4,6 @@ Takes the task, the operator's policy, and a function that resolves symlinks on 
 the port mappings. Raises ConfigRefusedError if the policy forbids the config or its options conflict.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable
 from typing import Any

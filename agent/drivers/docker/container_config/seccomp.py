@@ -1,7 +1,5 @@
 """Load the seccomp profiles in a task's `security_opt`, because the daemon expects their contents rather than a path."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 

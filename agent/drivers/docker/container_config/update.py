@@ -1,7 +1,5 @@
 """Change the CPU and memory of a running container. Docker stores them, so they outlast a restart of the daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Any

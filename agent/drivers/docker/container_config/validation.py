@@ -1,7 +1,5 @@
 """Validate a task's Docker config without a node. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.agent.drivers.config_schema import decode, problems, seconds

@@ -3,8 +3,6 @@
 Docker extracts as root. The agent therefore writes the archive itself, without devices or setuid bits, and sends it only once it is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import posixpath

@@ -5,8 +5,6 @@ committed to an untagged image, and its successor is created from that. The stop
 survive a crash at any step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

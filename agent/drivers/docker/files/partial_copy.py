@@ -1,7 +1,5 @@
 """Recognize and delete what an interrupted copy left in a volume. Tasks control both trees, so no symlink is followed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

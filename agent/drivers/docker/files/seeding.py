@@ -5,8 +5,6 @@ unpacks an image. It copies while it creates a container, so the helper containe
 A marker in the agent's state exists until the copy is on disk, so that a partial one is not mistaken for data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -3,8 +3,6 @@
 The Docker SDK handles config files and credential helpers. It is large, so it is imported lazily, and only here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

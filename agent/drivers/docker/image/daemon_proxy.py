@@ -1,7 +1,5 @@
 """Find the HTTP proxy settings of the Docker daemon, including the login that `docker info` hides. Blocking."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json
@@ -61,5 +59,5 @@ def _configured(path: str) -> list[str]:
     try:
         proxies = json.loads(Path(path).read_bytes())["proxies"]
         return [str(proxies.get(name, "")) for name in _SETTINGS]
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         return []

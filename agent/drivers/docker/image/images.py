@@ -7,8 +7,6 @@ An image that is stored in the cluster is loaded instead of pulled, under a tag 
 includes the cluster's copy of a pinned image. The servers say which unused images a release still needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

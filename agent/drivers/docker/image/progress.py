@@ -4,8 +4,6 @@ The daemon reports a layer's size only when its download starts, so the total is
 started.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.hcl.durations import format_duration

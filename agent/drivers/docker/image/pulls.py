@@ -4,8 +4,6 @@ A pull is canceled when the last waiting task stops or times out. If it fails wi
 retried with another's.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any

@@ -4,8 +4,6 @@ The daemon's own lookup downloads the manifest, which registries count as a pull
 volumes. This client finds the digest with a HEAD request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib
@@ -152,7 +150,7 @@ def with_details(pin: ImagePin, created: str, config: Mapping[str, Any]) -> Imag
     """Add an image's date and VOLUME paths to its pin, as far as they are valid and fit."""
     try:
         created_s = parse_timestamp(created) // SECOND
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         created_s = 0
     pin = msgspec.structs.replace(pin, created=created_s if 0 < created_s < 1 << 36 else 0)
     volumes = config.get("Volumes") or {}
@@ -192,7 +190,7 @@ class _Repository:
             return pin
         try:
             config = await self._config(digest)
-        except (RegistryError, aiohttp.ClientError, OSError, ValueError, RecursionError):
+        except RegistryError, aiohttp.ClientError, OSError, ValueError, RecursionError:
             # A rate limit spares HEAD requests, and the digest is enough for a pin.
             return pin
         return with_details(pin, config.created or "", config.config or {})

@@ -1,7 +1,5 @@
 """Resolve, fetch and export the images of releases, which the servers request without starting a task."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

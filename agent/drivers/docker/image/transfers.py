@@ -7,8 +7,6 @@ A transfer that was cut short also leaves layers that belong to no image. Docker
 deletes them only with such an image. After a cut, new images are therefore fetched, removed and fetched again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

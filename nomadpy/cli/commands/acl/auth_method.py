@@ -1,7 +1,5 @@
 """The `acl auth-method` commands, which configure trusted identity providers."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

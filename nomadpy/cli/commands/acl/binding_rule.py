@@ -1,7 +1,5 @@
 """The `acl binding-rule` commands, which map logins to roles and policies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import escaped

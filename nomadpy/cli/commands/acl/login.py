@@ -1,7 +1,5 @@
 """The `login` command, which exchanges an external identity for an ACL token."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.errors import CliError, UsageError

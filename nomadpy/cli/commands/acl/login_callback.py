@@ -1,7 +1,5 @@
 """A single-use web server that receives the OIDC redirect after a browser login."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import os

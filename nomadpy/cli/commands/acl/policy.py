@@ -1,7 +1,5 @@
 """The `acl policy` commands, which manage the named rule sets used by tokens and roles."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

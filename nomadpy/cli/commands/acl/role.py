@@ -1,7 +1,5 @@
 """The `acl role` commands, which manage named sets of policies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """The `acl bootstrap`, `acl token` and `job token` commands. Secrets are printed only when a specific token is requested."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """The `alloc status`, `stop`, `restart`, `signal`, `pause`, and `stats` commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

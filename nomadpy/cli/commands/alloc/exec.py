@@ -1,7 +1,5 @@
 """The `alloc exec` and `job action` commands, which run a command in a task and attach the local terminal."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

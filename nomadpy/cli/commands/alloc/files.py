@@ -1,7 +1,5 @@
 """The `alloc logs` and `alloc fs` commands, which stream task logs and files."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Iterable, Iterator

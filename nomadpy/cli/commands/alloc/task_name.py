@@ -1,7 +1,5 @@
 """Read a task's name from the -task flag or an argument."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.output import warn
 

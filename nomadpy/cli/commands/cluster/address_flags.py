@@ -1,7 +1,5 @@
 """Validate the flags that name a host's addresses."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import UsageError
 from nomadpy.config.addresses import is_any, is_ip, split_host_port
 from nomadpy.runtime.errors import NomadError

@@ -1,7 +1,5 @@
 """`cluster init` and `cluster join`: turn a host into a cluster member with one command."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The `cluster rotate-credentials` command."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import say

@@ -1,7 +1,5 @@
 """`cluster status` and `cluster finalize`."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections import Counter

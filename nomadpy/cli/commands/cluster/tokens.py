@@ -1,7 +1,5 @@
 """`cluster token`: manage join tokens, and list their uses. A secret is shown only once, when its token is created."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command

@@ -1,7 +1,5 @@
 """The `ingress certificate` commands."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring import certificate_renewals

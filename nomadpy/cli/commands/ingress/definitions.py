@@ -1,7 +1,5 @@
 """Read named middleware from HCL, or from a file of Traefik's dynamic configuration."""
 
-from __future__ import annotations
-
 import os
 import re
 import tomllib
@@ -94,7 +92,7 @@ def _from_traefik(path: str, text: str) -> Definitions:
         raise CliError(error.message) from None
     except ValueError as error:
         raise CliError(f"{path}: {error}") from None
-    except (KeyError, TypeError, AttributeError):
+    except KeyError, TypeError, AttributeError:
         raise CliError(f"{path} has no http.middlewares section.") from None
     defined = {str(name).lower(): dict(_flattened(value, ())) for name, value in middlewares}
     if len(defined) < len(middlewares):

@@ -1,7 +1,5 @@
 """The `ingress login` command, which puts sites behind an OIDC provider with oauth2-proxy."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The `ingress middleware` commands."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """The `ingress routes` command."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.output import say, section, table
 from nomadpy.runtime.printable import each_line

@@ -1,7 +1,5 @@
 """The `traffic` and `requests` commands, for a stack or for any routed service."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.client import Query

@@ -1,7 +1,5 @@
 """Format request figures for a terminal of 80 columns. Pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

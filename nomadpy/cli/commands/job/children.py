@@ -1,7 +1,5 @@
 """The `job dispatch` and `job periodic force` commands, which launch child jobs."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from functools import partial

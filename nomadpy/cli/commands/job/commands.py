@@ -1,7 +1,5 @@
 """The `job run`, `stop`, `scale`, `revert`, and `eval` commands, which change a job and monitor the evaluation."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Any

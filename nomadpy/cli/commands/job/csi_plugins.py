@@ -1,7 +1,5 @@
 """Warn when a job that is being stopped runs a CSI plugin whose volumes are in use."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError
 from nomadpy.cli.core.id_lookup import Row, in_namespace

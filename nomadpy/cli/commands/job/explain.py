@@ -1,7 +1,5 @@
 """The `job explain` and `eval explain` commands, which explain placement decisions and suggest fixes."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `job graph` command, which shows job dependencies and the dispatch queues of parameterized jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.core.command import JSON, Call, command

@@ -1,7 +1,5 @@
 """Shows the health that the servers report for a job, and waits for it to settle."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

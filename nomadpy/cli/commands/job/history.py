@@ -1,7 +1,5 @@
 """The `job history` command, which lists job versions, their deployments, and their differences."""
 
-from __future__ import annotations
-
 import json
 from operator import itemgetter
 from typing import Any

@@ -1,7 +1,5 @@
 """The `job logs` command, which prints the merged logs of all of a job's allocations."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import deque

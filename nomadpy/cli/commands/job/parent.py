@@ -1,7 +1,5 @@
 """The `job status` output for periodic and parameterized jobs: the next launch time and the child jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

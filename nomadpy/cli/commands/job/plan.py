@@ -1,7 +1,5 @@
 """The `job plan` and `job validate` commands, which check a job file and preview its changes."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

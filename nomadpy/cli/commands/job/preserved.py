@@ -1,7 +1,5 @@
 """The `job run` and `job plan` flags that preserve values from the running job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.core.flags import Flag, Options

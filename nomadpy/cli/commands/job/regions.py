@@ -1,7 +1,5 @@
 """Shows the per-region status of a multiregion job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

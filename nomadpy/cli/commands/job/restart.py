@@ -1,7 +1,5 @@
 """The `job restart` command, which restarts or reschedules a job's allocations in batches."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The `job rollback` command."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.client import escaped
 from nomadpy.cli.commands.job.commands import _follow, _show_warnings
 from nomadpy.cli.core.command import DETACH, VERBOSE, Call, command

@@ -1,7 +1,5 @@
 """Formats job lists and one-word job statuses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.core.output import stamp, table

@@ -1,7 +1,5 @@
 """The `job init` and `fmt` commands, which create and format job files."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

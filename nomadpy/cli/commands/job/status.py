@@ -1,7 +1,5 @@
 """The `job status`, `job allocs`, and `job inspect` commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import escaped

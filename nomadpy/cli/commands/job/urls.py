@@ -1,7 +1,5 @@
 """Shows where a job can be reached."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """The `job start` and `job tag` commands, which start stopped jobs and tag job versions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """The `mapreduce` command, which starts the workers, coordinates them, and publishes the output atomically."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Validates the `mapreduce` flags and converts them to a run. Flags shared with Hadoop Streaming keep their names."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 from pathlib import Path

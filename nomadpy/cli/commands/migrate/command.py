@@ -1,7 +1,5 @@
 """The flags, source connection, and report for `migrate-from`."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

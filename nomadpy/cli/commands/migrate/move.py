@@ -1,7 +1,5 @@
 """The flags and output of `migrate-from -move`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.api_client.errors import UsageError

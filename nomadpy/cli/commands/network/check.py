@@ -1,7 +1,5 @@
 """The command that explains whether one task can reach another."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.output import say, table
 

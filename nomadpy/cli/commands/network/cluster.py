@@ -1,7 +1,5 @@
 """The commands that show and configure the cluster network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

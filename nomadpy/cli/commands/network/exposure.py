@@ -1,7 +1,5 @@
 """`network exposure`: list what machines outside the cluster can reach."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.cli.core.command import JSON, Call, command

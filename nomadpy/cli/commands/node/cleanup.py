@@ -1,7 +1,5 @@
 """The `node cleanup` command, which removes a stopped client's resources from this host."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many

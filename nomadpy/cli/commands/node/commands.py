@@ -1,7 +1,5 @@
 """The `node drain` and `node eligibility` commands."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

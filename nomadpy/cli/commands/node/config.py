@@ -1,7 +1,5 @@
 """The `node config` and `node meta` commands, which change a running client's settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client, escaped

@@ -1,7 +1,5 @@
 """Monitors a drain, with a live display on a terminal and one line per event otherwise."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Warn about the host volumes that a drain leaves behind."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from nomadpy.api_client.client import Client

@@ -1,7 +1,5 @@
 """Parses node fault specifications and calls the fault API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
 

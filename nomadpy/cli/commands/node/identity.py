@@ -1,7 +1,5 @@
 """The `node identity` and `node intro` commands, which manage node identities and introduction tokens."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import find_node

@@ -1,7 +1,5 @@
 """Show a node's reserved resources, its tasks' usage and its outside load side by side."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import Client

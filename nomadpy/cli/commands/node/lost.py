@@ -1,7 +1,5 @@
 """The `node lost` command."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.output import say

@@ -1,7 +1,5 @@
 """The `node pool` commands."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `operator` commands for Raft, autopilot, the scheduler, metrics, and raw API requests."""
 
-from __future__ import annotations
-
 import sys
 
 from nomadpy.api_client.errors import CliError, UsageError

@@ -4,8 +4,6 @@ The archive contains object lists, metrics, logs, stack traces, and host informa
 tokens, and the jobs and runs in captured events are redacted.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tarfile

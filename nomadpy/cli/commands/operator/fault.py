@@ -1,7 +1,5 @@
 """The `operator fault` commands, which inject, list, and stop temporary faults on services and nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The `operator gossip keyring` commands, for compatibility with Nomad. nomadpy servers do not use gossip."""
 
-from __future__ import annotations
-
 import base64
 
 from nomadpy.cli.core.command import JSON, Call, command

@@ -1,7 +1,5 @@
 """The `operator root keyring` commands, which manage the keys that sign identities and encrypt variables."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.api_client.client import escaped

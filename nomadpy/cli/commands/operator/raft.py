@@ -1,7 +1,5 @@
 """The `operator` commands that change Raft membership, leadership, and the autopilot configuration."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import number, text

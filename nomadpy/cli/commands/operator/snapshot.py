@@ -1,7 +1,5 @@
 """`operator snapshot save`, `key`, `restore`, `inspect`, `state`, `redact`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The flags and help of the commands that read a snapshot."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.flags import text
 from nomadpy.local.snapshots import KEY_VARIABLE
 

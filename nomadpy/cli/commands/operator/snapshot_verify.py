@@ -1,7 +1,5 @@
 """`operator snapshot verify` and `keygen`."""
 
-from __future__ import annotations
-
 import os
 
 from nomadpy.api_client.errors import CliError

@@ -1,7 +1,5 @@
 """The `postgres` commands that manage how applications connect."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.postgres.data import DATABASE
 from nomadpy.cli.core.command import Call, command

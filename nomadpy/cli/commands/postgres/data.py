@@ -1,7 +1,5 @@
 """The `postgres` commands that work with the data in a database."""
 
-from __future__ import annotations
-
 import sys
 
 from nomadpy.api_client.errors import CliError, UsageError

@@ -1,7 +1,5 @@
 """The `postgres` commands that create, change, back up and delete a database."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.api_client.errors import UsageError

@@ -1,7 +1,5 @@
 """Run commands in a database's members, with their output on the terminal."""
 
-from __future__ import annotations
-
 import json
 
 from nomadpy.cli.commands.alloc.exec import _connect

@@ -1,7 +1,5 @@
 """The `postgres` commands that change PostgreSQL's parameters."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, many
 from nomadpy.cli.core.output import pairs, say

@@ -1,7 +1,5 @@
 """The `postgres` commands that show a database and its backups."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.cli.core.command import JSON, Call, command

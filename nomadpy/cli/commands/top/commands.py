@@ -1,7 +1,5 @@
 """The `top` command, which shows live resource usage by job, allocation, task, or node."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Collects node and allocation usage cheaply, with one request per client and limited concurrency."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Pure functions that turn `top` metrics into sorted, filtered rows of jobs, allocations, tasks, or nodes."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from nomadpy.cli.commands.top.figures import Sample, Use, given_to, given_to_tasks, had_by

@@ -1,7 +1,5 @@
 """Express a project's `jobs` and `pre_start` steps as services, so that the rest of the import converts them too."""
 
-from __future__ import annotations
-
 import copy
 from typing import NamedTuple
 

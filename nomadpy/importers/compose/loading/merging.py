@@ -1,7 +1,5 @@
 """Merge a Compose override file into its base file, or a service into the service it extends."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.source import Field, below

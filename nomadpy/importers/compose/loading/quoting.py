@@ -1,7 +1,5 @@
 """Read commands and unquoted values as Docker Compose does, which differs from a shell and from Swarm."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.importers.source import Field

@@ -1,7 +1,5 @@
 """Compose variable interpolation (`${NAME:-default}`) and env files."""
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Mapping

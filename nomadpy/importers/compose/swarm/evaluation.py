@@ -1,7 +1,5 @@
 """Evaluate a Go template in which some values are placeholders that only the node can resolve."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Mapping

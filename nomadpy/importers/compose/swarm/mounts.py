@@ -1,7 +1,5 @@
 """Expand Swarm's templates in volume names, mount paths, configs and secrets."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Mapping
 

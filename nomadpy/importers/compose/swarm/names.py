@@ -1,7 +1,5 @@
 """The names that Swarm gives a service and its tasks: STACK_SERVICE, and hostnames with templates."""
 
-from __future__ import annotations
-
 from nomadpy.importers.compose.project import Project
 from nomadpy.importers.compose.swarm.templates import INDEX, SLOT, TASK_ID, Templates, is_template
 from nomadpy.importers.model import MARK, Workload, reference, slug

@@ -1,7 +1,5 @@
 """Expand Swarm's templates for one service."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Go's built-in functions, where the template library treats missing values differently from Go."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

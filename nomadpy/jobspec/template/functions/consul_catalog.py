@@ -3,8 +3,6 @@
 An input's value is the body that Consul's API returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

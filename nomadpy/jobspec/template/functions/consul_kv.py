@@ -3,8 +3,6 @@
 An input's value is the array that `/v1/kv` returns, which is empty if nothing matches.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Template functions for JSON, YAML, TOML, lists, and maps."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping

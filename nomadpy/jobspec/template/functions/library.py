@@ -4,8 +4,6 @@ Time and randomness come from the request, so rendering is deterministic: a file
 change.
 """
 
-from __future__ import annotations
-
 import base64
 import fnmatch
 import hashlib

@@ -4,8 +4,6 @@ If the data has not been fetched yet, the function records the dependency and re
 is rendered again once everything is available, so rendering itself does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 

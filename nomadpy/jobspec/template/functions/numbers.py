@@ -1,7 +1,5 @@
 """Template functions for parsing numbers and doing arithmetic. Integers are 64-bit, as in Go."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The `scratch` function: temporary storage that lasts for one render."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -3,8 +3,6 @@
 The input's value lists each address as its interface's name, its CIDR form and the interface's flags.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple

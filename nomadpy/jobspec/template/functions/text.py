@@ -4,8 +4,6 @@ Data that is not valid UTF-8, such as a decoded keystore, is preserved byte for 
 Python does for filenames.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

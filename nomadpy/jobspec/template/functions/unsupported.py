@@ -1,7 +1,5 @@
 """Unsupported consul-template functions, each with the missing feature and an alternative."""
 
-from __future__ import annotations
-
 _GROUPS = (
     (
         "Consul Connect",

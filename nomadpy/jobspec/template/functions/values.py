@@ -1,7 +1,5 @@
 """Values that behave like Go's typed maps, structs and times."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gotime.go import Time

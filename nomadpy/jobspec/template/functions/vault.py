@@ -3,8 +3,6 @@
 An input's value is the JSON text of Vault's response, or None if the secret does not exist.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Read and write YAML with the types, quoting and key order of Go's yaml.v2, which Nomad's templates use."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any, ClassVar

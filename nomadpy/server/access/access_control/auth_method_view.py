@@ -1,7 +1,5 @@
 """Show an auth method without its secrets, in responses and events."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.hcl.durations import format_duration

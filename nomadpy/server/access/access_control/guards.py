@@ -2,8 +2,6 @@
 own objects.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

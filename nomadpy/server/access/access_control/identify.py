@@ -1,7 +1,5 @@
 """ACL.Identify: resolve a user's token to its permissions on behalf of a client."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls import AccessReply, AccessRequest
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import access

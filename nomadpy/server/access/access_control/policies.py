@@ -1,7 +1,5 @@
 """ACL.*Policies and ACL.GetPolicy: the named rule sets that tokens and roles reference."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.acl.missing_permission import refusal

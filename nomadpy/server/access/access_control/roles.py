@@ -1,7 +1,5 @@
 """ACL.*Roles: named sets of policies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Validate ACL tokens and convert between their request, stored and response forms. Pure."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.hcl.durations import format_duration

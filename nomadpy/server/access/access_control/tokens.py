@@ -4,8 +4,6 @@ Each attempt of a request generates different token IDs, so a retry finds the or
 its index.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable

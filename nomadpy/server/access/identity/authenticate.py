@@ -3,8 +3,6 @@
 Principals are cached until a token, policy or role changes.
 """
 
-from __future__ import annotations
-
 import operator
 from typing import Any, Protocol
 

@@ -3,8 +3,6 @@
 Default identities are looked up when a token is signed, so a change to the servers' settings needs no new job version.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -4,8 +4,6 @@
 another cluster's tasks, because servers would stop tasks that they do not know.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.node import Node
 from nomadpy.pki.identity import INTRODUCTION, verify_identity
 from nomadpy.pki.keyring import Keyring
@@ -70,7 +68,7 @@ class Introductions:
         try:
             keys = [self._keyring.open(key) for key in snapshot.root_keys()]
             claims = verify_identity(token, keys, now_ns=self._core.clock.now_ns())
-        except (PermissionDeniedError, ConfigError):
+        except PermissionDeniedError, ConfigError:
             return "its introduction token is invalid or has expired"
         if not str(claims.get("sub")).startswith(f"{INTRODUCTION}:"):
             return "its token is not an introduction token"

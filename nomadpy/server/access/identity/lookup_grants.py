@@ -2,8 +2,6 @@
 proxies.
 """
 
-from __future__ import annotations
-
 from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.acl.workload import Workload
 from nomadpy.models.nodes.proxy import LookupGrant

@@ -2,8 +2,6 @@
 nodes.
 """
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.envelope import Answer

@@ -1,7 +1,5 @@
 """Authenticate a node by the secret that it registered with."""
 
-from __future__ import annotations
-
 import hmac
 
 from nomadpy.models.nodes.node import Node

@@ -1,7 +1,5 @@
 """Sign the identities that a client requests for a task, a service or a group."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models import calls

@@ -7,8 +7,6 @@ certificate expires. After one certificate lifetime, all tasks therefore trust t
 starts signing. This is derived from the keys and needs no extra state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.access.root_key import RootKey

@@ -2,8 +2,6 @@
 serves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node

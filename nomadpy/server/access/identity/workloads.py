@@ -1,7 +1,5 @@
 """Resolve a workload identity (JWT) to its task and permissions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.acl.permission_cache import SharedRights
@@ -63,7 +61,7 @@ class Workloads:
         try:
             opened = (self._keyring.open(key) for key in snapshot.root_keys())
             claims = verify_identity(token, opened, now_ns=now_ns)
-        except (PermissionDeniedError, ConfigError):
+        except PermissionDeniedError, ConfigError:
             return None
         self._claims[token] = claims
         return claims

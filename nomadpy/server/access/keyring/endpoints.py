@@ -1,7 +1,5 @@
 """Keyring.*: manage root keys, and publish the public keys for workload identities."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm import commands

@@ -8,8 +8,6 @@ for longer than the lifetime of any certificate it signed (task_authority.py), n
 from its active period remains, and no variable or KV entry uses it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Namespace.*: manage namespaces."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

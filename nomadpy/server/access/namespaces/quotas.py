@@ -1,7 +1,5 @@
 """Quota.*: manage quotas and report their usage."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -5,8 +5,6 @@ returns the result of applying it. Lock renewals bypass the log: the leader conf
 leadership after the request arrives, then resets the TTL.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -6,8 +6,6 @@ not know the last renewals, so it restarts every TTL and delay in full. A lease 
 last longer than requested, but never shorter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 

@@ -1,7 +1,5 @@
 """Read a variable on the servers' own behalf."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """The leader loop that keeps the bucket's record of tokens and revocations current. See backups/access_record.py."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

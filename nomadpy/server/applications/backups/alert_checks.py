@@ -1,7 +1,5 @@
 """Find the problems that put data at risk: missing backups and full volumes. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.images import BACKUP_RENEWAL_NS
 from nomadpy.models.nodes.host_volume import HostVolume

@@ -1,7 +1,5 @@
 """Repair the backup policy's times after a leader's clock was ahead."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

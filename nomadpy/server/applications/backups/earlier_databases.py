@@ -1,7 +1,5 @@
 """Expire a database's backups from before a key rotation, because pgBackRest only expires those in its current repository."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime

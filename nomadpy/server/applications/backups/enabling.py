@@ -1,7 +1,5 @@
 """Backup.Enable: test a destination from every host, and only then store the policy."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib
@@ -205,7 +203,7 @@ def _validate(change: BackupChange) -> None:
     try:
         if change.storage and change.storage.ca_pem:
             x509.load_pem_x509_certificates(change.storage.ca_pem.encode())
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise InvalidRequestError("the storage's CA file has an invalid certificate") from None
 
 

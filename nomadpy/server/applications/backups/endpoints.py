@@ -1,7 +1,5 @@
 """Backup.*: show the policy and its results, request backups and tests, and hand out what restores need."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator

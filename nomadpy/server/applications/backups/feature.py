@@ -1,7 +1,5 @@
 """Register the cluster-wide backup policy."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.backups.keys import state_keys

@@ -1,7 +1,5 @@
 """The leader loop that makes the backups read-only if the bucket marks this cluster's servers or keys as retired."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """List everything that holds data, with the state of its backups and test restores. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 Requests and results are in the replicated state, so a new leader continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

@@ -3,8 +3,6 @@
 A node never gets the storage key, or a signature that could destroy a backup. See nomadpy/backups/trash.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import re

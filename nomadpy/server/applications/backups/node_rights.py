@@ -1,7 +1,5 @@
 """Decide what a node may do with restic's repositories in the cluster's storage. Pure."""
 
-from __future__ import annotations
-
 import enum
 import re
 from typing import NamedTuple

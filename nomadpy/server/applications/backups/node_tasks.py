@@ -1,7 +1,5 @@
 """Choose the node for a test restore or a database's backup, and wait for its result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

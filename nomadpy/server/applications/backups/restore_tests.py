@@ -4,8 +4,6 @@ Each item is tested once per period. Those that have gone longest without a test
 for one period still reaches everything in turn. Repositories come last, and share what is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec import UNSET

@@ -1,7 +1,5 @@
 """Backup.ReplaceKeys: send new backups to new repositories, with keys that the caller has already saved."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.backups.keys import key_errors

@@ -1,7 +1,5 @@
 """Create, store and derive the backup policy's secrets."""
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import re

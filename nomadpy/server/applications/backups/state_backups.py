@@ -1,7 +1,5 @@
 """Save, expire and test the policy's snapshots of the cluster's state. Methods raise NomadError and OSError."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

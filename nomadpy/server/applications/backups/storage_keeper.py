@@ -1,7 +1,5 @@
 """The leader loop that withdraws the storage key from clients after an upgrade, and empties the bucket's trash."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Parse the magnitude of a fault, and check its duration. Pure."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Faults.*: start, read and stop faults on services, and prepare the cluster for faults on nodes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import AlertSilenceSet

@@ -1,7 +1,5 @@
 """Register the servers' side of fault injection."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.server.applications.faults.endpoints import FaultEndpoints

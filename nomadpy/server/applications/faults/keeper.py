@@ -1,7 +1,5 @@
 """The leader loop that extends service faults to new allocations, and records their effect."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 

@@ -1,7 +1,5 @@
 """Find the allocations that a service fault applies to, and the addresses at which a caller reaches a job. Pure."""
 
-from __future__ import annotations
-
 import itertools
 import re
 

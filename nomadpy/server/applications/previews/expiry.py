@@ -1,7 +1,5 @@
 """The leader duty that deletes expired previews: their jobs, then their volumes and variables."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Register the expiry of previews."""
 
-from __future__ import annotations
-
 from nomadpy.server.applications.previews.expiry import PreviewExpiry
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.storage.host_volumes.endpoints import HostVolumes

@@ -1,7 +1,5 @@
 """Find the stacks whose last release has failed, or is slow. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.stacks.history import DEPLOYED, FAILED
 from nomadpy.server.applications.releases.progress import is_replaced
 from nomadpy.server.kernel.problems import HOUR, Condition, Facts, Results, command

@@ -1,7 +1,5 @@
 """Record what works before a release, so that it can be compared with the last good one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Notice that a service which a release has changed keeps crashing. Pure."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Find what else could make a stack's requests fail, so that its release is not blamed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from nomadpy.models import gotime

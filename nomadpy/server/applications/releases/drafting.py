@@ -1,7 +1,5 @@
 """Turn admitted jobs into a release: its order, its number, and the release to fall back to. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Release.Submit, Release.Get and Release.List."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

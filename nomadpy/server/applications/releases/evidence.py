@@ -1,7 +1,5 @@
 """Collect evidence about a release from the nodes: whether what worked before it still does."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

@@ -1,7 +1,5 @@
 """Register the releases of stacks."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.server.applications.releases import alert_checks

@@ -3,8 +3,6 @@
 A wrong rollback is a bug too, so errors count only if they are new, last, and affect more than one visitor.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

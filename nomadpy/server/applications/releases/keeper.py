@@ -1,7 +1,5 @@
 """The leader duty that carries out releases. steps.py makes the decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

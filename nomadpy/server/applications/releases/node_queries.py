@@ -1,7 +1,5 @@
 """Query nodes for what the state does not show about a stack. A node that does not respond gives no evidence."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Sequence

@@ -3,8 +3,6 @@
 Most jobs are registered at once, and the scheduler applies their dependencies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Choose the pages with which a service's instances are checked, and find where an instance serves them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Find the volumes that hold only static files, logs and uploads, and so do not block a revert."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Read how far one job of a release has come, from its deployments and allocations. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Keep the history in a stack's record, in the same log entries as its releases."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm.commands import VariableSet

@@ -1,7 +1,5 @@
 """Decide which jobs of a failed release go back without a person's consent. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import NamedTuple

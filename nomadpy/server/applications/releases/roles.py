@@ -1,7 +1,5 @@
 """Tell a stack's workers and stateful services apart. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts

@@ -1,7 +1,5 @@
 """Release.Scale: change the counts of a stack's services, and let the leader judge the result."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.fsm.commands import ReleaseWrite

@@ -4,8 +4,6 @@ A release is rolled out, verified and then watched. A failure in any of those ph
 If that returns to a release whose watch this one took over, the watch resumes, and can revert that release in turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

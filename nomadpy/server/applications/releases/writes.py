@@ -1,7 +1,5 @@
 """Build the log entry for a release's step."""
 
-from __future__ import annotations
-
 from nomadpy.fsm.commands import JobRegister, ReleaseWrite, VariableSet
 from nomadpy.models.stacks.release import StagedJob
 from nomadpy.server.applications.releases.steps import Step

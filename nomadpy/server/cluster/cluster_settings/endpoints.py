@@ -1,7 +1,5 @@
 """Cluster.*Settings: show and change cluster-wide settings, and deliver them to clients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 
 from cryptography import x509
@@ -160,5 +158,5 @@ def _errors(change: ClusterSettingsChange, kept: list[str]) -> Iterator[str]:
     for name in sorted(change.set.keys() & {"acme.ca_pem", rules.CA_PEM}):
         try:
             x509.load_pem_x509_certificates(plain_pem(change.set[name].encode()))
-        except (ValueError, x509.InvalidVersion):
+        except ValueError, x509.InvalidVersion:
             yield f"{name} contains an invalid certificate"

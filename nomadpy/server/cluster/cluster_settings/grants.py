@@ -1,7 +1,5 @@
 """Grants.*: manage the grants of stacks, and deliver them to nodes."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """Encrypt, decrypt and interpret the stored settings."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -2,8 +2,6 @@
 deadlines.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import AllocTransition, NodeDrain

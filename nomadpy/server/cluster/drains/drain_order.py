@@ -5,8 +5,6 @@ system jobs stop last. As in Nomad, migrate.max_parallel applies per group and b
 stay until the deadline, unless they have `on_interruption = "recover"`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Node.DrainProgress: report what a node drain is still waiting for."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.envelope import Answer

@@ -4,8 +4,6 @@ A server that lacks the earliest events, because it restarted, proxies the subsc
 that has them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ reference to its object, and its size is an estimate. Only allocations, evaluati
 deployments are encoded lazily, because they are numerous and their sizes are predictable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 

@@ -10,8 +10,6 @@ always gets at least half of the event loop's time, and events that arrive durin
 sent together.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections import OrderedDict

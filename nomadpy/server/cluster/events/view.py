@@ -1,7 +1,5 @@
 """Filter events by the topics that a subscriber requested and is authorized to read."""
 
-from __future__ import annotations
-
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import WorkloadRights
 from nomadpy.models.calls import EventsRead

@@ -4,8 +4,6 @@ Clients connect to every server, and every server probes those connections, so a
 Silence is counted in probe rounds instead of seconds, so a server that stalls does not blame its clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import NoReturn

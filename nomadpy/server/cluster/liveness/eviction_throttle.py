@@ -5,8 +5,6 @@ all of their work immediately would overload the remaining nodes, and be wasted 
 return.
 """
 
-from __future__ import annotations
-
 from nomadpy.server.kernel.settings import EvictionPace
 
 

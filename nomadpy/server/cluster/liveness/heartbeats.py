@@ -5,8 +5,6 @@ to spread out heartbeats. A new leader does not know the last heartbeats, so it 
 the failover TTL, which the failure detector can cut short.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Awaitable, Callable

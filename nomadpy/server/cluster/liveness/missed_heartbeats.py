@@ -4,8 +4,6 @@ When many go silent together (eviction_throttle.py), they are queued and marked 
 queued node that sends a heartbeat leaves the queue and keeps its allocations.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

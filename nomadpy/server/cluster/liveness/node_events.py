@@ -1,7 +1,5 @@
 """Build the events that a node's status lists."""
 
-from __future__ import annotations
-
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.node import NodeEvent
 

@@ -5,8 +5,6 @@ without acting on it, and a restart can be announced in the middle of an upgrade
 way, with the kind "fault".
 """
 
-from __future__ import annotations
-
 from nomadpy.models.cluster.alerts import AGENT_RESTART, FAULT, RESTART
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.state.engine.table import select

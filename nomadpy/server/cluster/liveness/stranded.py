@@ -4,8 +4,6 @@ The entry that marks a node as lost carries evaluations for the jobs that the no
 misses a plan that was in flight, which is likely when several nodes are lost together.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import EvalUpsert

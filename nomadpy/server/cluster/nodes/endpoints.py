@@ -1,7 +1,5 @@
 """Node.* for operators: reads, drains and eligibility."""
 
-from __future__ import annotations
-
 import functools
 
 import msgspec

@@ -1,7 +1,5 @@
 """Decide which of two machines keeps a host's identity: the one that has it, for as long as it responds."""
 
-from __future__ import annotations
-
 import contextlib
 
 from nomadpy.models.cluster.machines import (

@@ -3,8 +3,6 @@
 The drain's metadata marks the node as leaving, and records the eligibility that it had before.
 """
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.gotime import from_ns

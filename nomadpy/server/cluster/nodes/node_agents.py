@@ -1,7 +1,5 @@
 """Node.* for clients: registration, heartbeats, allocation sync and allocation updates."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 

@@ -1,7 +1,5 @@
 """NodePool.*: manage node pools."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ Allocated capacity comes from the totals that the state maintains for quotas, so
 independent of the number of allocations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.cluster.operator import ClusterCapacity

@@ -4,8 +4,6 @@ Any server reports the status from its own state and its peers' hellos, so it is
 leader still runs an older version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

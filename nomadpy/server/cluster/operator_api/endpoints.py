@@ -1,7 +1,5 @@
 """Operator.*, System.*, Status.* and server-to-server RPCs."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 import msgspec

@@ -1,7 +1,5 @@
 """Operator.Monitor: stream the logs of this server or another one."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls import MonitorRead
 from nomadpy.rpc import log_reader
 from nomadpy.rpc.caller import Stream

@@ -2,8 +2,6 @@
 identities.
 """
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job

@@ -6,8 +6,6 @@ tolerance. A server ID that an operator removed is never readmitted. Changes are
 a time, and never one that would lose quorum.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable
 

@@ -8,8 +8,6 @@ cluster permanently without new features. From then on, servers that do not supp
 Data from before the previous release is migrated at once, because no such version can share a cluster with this one.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import LogFormatSet

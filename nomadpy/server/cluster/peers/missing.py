@@ -1,7 +1,5 @@
 """Find the dead servers that autopilot has removed from Raft, so that server counts still include them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from nomadpy.models.cluster.operator import MissingServer

@@ -1,7 +1,5 @@
 """Look up a server by its operator-facing name."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from nomadpy.runtime.errors import InvalidRequestError, NoLeaderError

@@ -1,7 +1,5 @@
 """Operator.* and Server.*: Raft membership and server health."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models import calls

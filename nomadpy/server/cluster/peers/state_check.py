@@ -13,8 +13,6 @@ Updating checksums in every transaction would slow down writes and miss rows tha
 a transaction, such as through memory corruption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import Callable, Generator

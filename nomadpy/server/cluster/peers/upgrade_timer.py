@@ -9,8 +9,6 @@ downgraded together, no peer notices, but an election occurs. The file therefore
 Raft term, and is ignored if the term increased while this version was not running.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.raft.storage.file_operations import Files, write_atomically
@@ -42,7 +40,7 @@ class UpgradeTimer:
             return
         try:
             stored = msgspec.json.decode(files.read(self._path), type=_Record)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return
         if (stored.log_format, stored.term) == (log_format, term):
             self._record = stored

@@ -1,7 +1,5 @@
 """Where the snapshot agent stores backups: a local directory, or an S3-compatible bucket."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from pathlib import Path

@@ -6,8 +6,6 @@ the whole file and replicates it in chunks. A final entry then swaps in the new 
 same index on every server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -5,8 +5,6 @@
 Everything here but `meta_of` blocks on the disk and must run in a thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

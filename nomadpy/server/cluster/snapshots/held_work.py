@@ -1,7 +1,5 @@
 """Tell the operator which runs a restore did not start again."""
 
-from __future__ import annotations
-
 import json
 
 from nomadpy.server.cluster.snapshots.kept_locks import MAX_LISTED

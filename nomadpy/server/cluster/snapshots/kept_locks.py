@@ -1,7 +1,5 @@
 """Tell the operator which locks a restore did not roll back, and which databases had no lock to keep."""
 
-from __future__ import annotations
-
 import json
 
 from nomadpy.models.jobs.job import DATABASE_META

@@ -4,8 +4,6 @@ The servers never create a key. An administrator's machine saves one before it s
 a key that would be lost with the hosts.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.backups.encryption import BackupKeys, recipient_of

@@ -6,8 +6,6 @@ elections do not shift it. A local directory belongs to one server, so after a l
 snapshots are on another host.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

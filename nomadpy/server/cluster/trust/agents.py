@@ -1,7 +1,5 @@
 """Join certificate records with the agents that use them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

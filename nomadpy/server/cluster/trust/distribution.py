@@ -4,8 +4,6 @@ Only the server that holds a connection sees its certificate. It collects what i
 batches. Until the log has format 10, the records wait in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

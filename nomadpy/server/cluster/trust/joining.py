@@ -4,8 +4,6 @@ Any server can sign, because the CA key is in the replicated state, wrapped like
 gets a certificate for the role that its token allows. A renewal keeps the agent's role, key and node pool.
 """
 
-from __future__ import annotations
-
 import hmac
 
 import msgspec

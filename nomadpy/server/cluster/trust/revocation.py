@@ -1,7 +1,5 @@
 """Cluster.Revoke and Cluster.ListRevocations: manage certificate revocations."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.cluster.trust import (

@@ -1,7 +1,5 @@
 """Decide what a revocation request covers, or why it is rejected. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.cluster.trust import Revocation
 from nomadpy.pki.certificate_ids import describe_leaf, parse_serial
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError

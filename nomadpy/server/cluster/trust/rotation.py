@@ -4,8 +4,6 @@ agents are ready.
 All progress is in the replicated state, so a new leader continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm import commands

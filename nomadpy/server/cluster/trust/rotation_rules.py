@@ -7,8 +7,6 @@ reissue  The new CA signs, and every agent replaces its certificate. This waits 
 retire   Agents stop trusting the old CA.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.cluster.trust import RotationAgent, RotationStatus, TlsReport, TrustState
 from nomadpy.models.gotime import from_ns

@@ -4,8 +4,6 @@ A renewal that changes nothing is not written to the log. A new leader does not 
 timer in full: a check can pass for longer than its TTL, but never expires early.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

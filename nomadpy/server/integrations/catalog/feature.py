@@ -1,7 +1,5 @@
 """Register Consul's catalog."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.server.core_server import CoreServer

@@ -1,7 +1,5 @@
 """Tell clients which HTTP and TCP checks of external services to run, and record their results."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -1,7 +1,5 @@
 """Catalog.* reads: Consul's catalog, health and agent listings, with blocking queries and filters."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Callable, Iterable, Iterator

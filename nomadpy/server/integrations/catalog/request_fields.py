@@ -1,7 +1,5 @@
 """Read the fields of a JSON request body by Consul's rules. Pure. Invalid fields raise InvalidRequestError."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NoReturn, TypeVar
 

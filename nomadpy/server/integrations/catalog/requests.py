@@ -3,8 +3,6 @@
 Checks that run a command are rejected. HTTP and TCP checks are run by the service's node, which limits their targets.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import cast
@@ -219,7 +217,7 @@ def _probe(fields: Fields) -> Probe | None:
         host = "127.0.0.1" if target.hostname == "localhost" else target.hostname or ""
         address = str(ipaddress.ip_address(host))
         port = target.port or {"http": 80, "https": 443}[target.scheme]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         fail(
             "Invalid check: HTTP must be a URL, or TCP a HOST:PORT, whose host is an IP address or localhost"
         )

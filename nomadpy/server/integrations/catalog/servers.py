@@ -1,7 +1,5 @@
 """List the servers for Consul's view. They are not in the replicated state, so changes are noticed when the list is read."""
 
-from __future__ import annotations
-
 from nomadpy.server.integrations.catalog.view import Server
 from nomadpy.server.kernel.members import GOODBYE, Members
 

@@ -3,8 +3,6 @@
 Client nodes, servers and external nodes are all Consul nodes. An agent that is both a server and a client is one node.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import ipaddress

@@ -1,7 +1,5 @@
 """The JSON of Consul's catalog and health routes. Filter expressions select by these field names."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Catalog.* writes: external services, nodes and checks, and maintenance mode."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.acl.compiled import service_place

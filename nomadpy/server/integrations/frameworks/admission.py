@@ -2,8 +2,6 @@
 with one allocation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -5,8 +5,6 @@ their stream or the leader's term. With no frameworks registered, this duty trac
 and sets no timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Framework.*: registration, roles, offers and tasks. All handlers run on the leader."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm import commands

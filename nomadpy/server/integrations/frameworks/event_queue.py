@@ -1,7 +1,5 @@
 """Queue events for one subscriber and deliver them as server-sent events."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 

@@ -5,8 +5,6 @@ Anything that needs guaranteed delivery is read from the state, so a new stream 
 it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import FrameworkDelete

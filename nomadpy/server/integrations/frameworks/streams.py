@@ -2,8 +2,6 @@
 executor RPCs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable

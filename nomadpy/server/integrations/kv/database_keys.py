@@ -4,8 +4,6 @@ Tasks can write their namespace's keys by default, and whoever writes Patroni's 
 `service/NAME-SUFFIX/`, and the database's variable exists for as long as its data does.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

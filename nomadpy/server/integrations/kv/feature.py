@@ -1,7 +1,5 @@
 """Register Consul's KV store and sessions."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.server.core_server import CoreServer

@@ -1,7 +1,5 @@
 """KV.Get: read a key, a tree or key names, with blocking queries that watch only those keys."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

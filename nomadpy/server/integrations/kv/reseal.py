@@ -1,7 +1,5 @@
 """Re-encrypt KV entries after a root key rotation."""
 
-from __future__ import annotations
-
 from nomadpy.fsm.commands import KVReseal, Resealed
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.keyring import Keyring

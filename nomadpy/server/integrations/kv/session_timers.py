@@ -5,8 +5,6 @@ not know the last renewals, so it restarts every TTL and delay in full: they can
 requested, but never shorter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from typing import Generic, TypeVar

@@ -1,7 +1,5 @@
 """Session.*: create, list, renew and destroy sessions. Renewals do not go through the log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Check KV and session requests against their limits. Where Consul has the same limit, the message is Consul's."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.hcl.durations import parse_duration

@@ -1,7 +1,5 @@
 """Encrypt KV values for the log, and decrypt them for responses."""
 
-from __future__ import annotations
-
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.consul.kv import KVPair, StoredEntry

@@ -1,7 +1,5 @@
 """KV.Apply and KV.Transaction: encrypt values on the leader, and propose the operations."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The leader duty that repairs the times which were stored while a leader's clock was ahead."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

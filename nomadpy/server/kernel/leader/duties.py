@@ -4,8 +4,6 @@ A duty subclasses Duty (duty.py), and is added by the core server or by its feat
 change feed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TypeVar, cast
 

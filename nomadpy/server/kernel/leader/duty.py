@@ -1,7 +1,5 @@
 """The base class for leader duties. duties.py runs them."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Collection
 

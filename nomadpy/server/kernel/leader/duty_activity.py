@@ -1,7 +1,5 @@
 """Record each leader duty's most recent activity, for `operator loops`."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager

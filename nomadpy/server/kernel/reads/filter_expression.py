@@ -8,8 +8,6 @@ Selectors look like `Meta.key`, `Meta["k"]`, `TaskGroups.0.Name` or `"/Meta/key"
 are quoted with " or `. An unknown selector fails during evaluation, not parsing.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

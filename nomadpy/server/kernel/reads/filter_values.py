@@ -4,8 +4,6 @@ Using an operator on the wrong type raises an error that suggests the right oper
 silently not matching.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import types

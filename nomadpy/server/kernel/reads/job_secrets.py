@@ -4,8 +4,6 @@ Every reply and event that includes part of a job goes through `SecretsView`. So
 otherwise test a value that the reply hides. A node gets its own allocations from Alloc.GetMany, which redacts nothing.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, TypeVar
 

@@ -4,8 +4,6 @@ Each list step is short, but one write can wake a hundred lists, and a request t
 iterations. If every list ran a step in every iteration, the request would take seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import Awaitable, Callable, Iterator

@@ -4,8 +4,6 @@ The next token identifies the first object of the next page, inclusive. Tokens t
 index and an ID are compared numerically.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, Generic, TypeVar
 

@@ -9,8 +9,6 @@ messages rules that out for all pending reads, without relying on clocks. A bloc
 confirms only once, at the start, because applied entries are never rolled back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

@@ -4,8 +4,6 @@ A row is re-encoded only when it changes, and a response only when one of its ta
 Both caches have a size limit; anything that does not fit is encoded on every request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Iterable

@@ -5,8 +5,6 @@ follows the change feed instead. It is built on first use, because most clusters
 policy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Build the summary objects (stubs) that list endpoints return. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

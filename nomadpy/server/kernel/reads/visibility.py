@@ -3,8 +3,6 @@
 Rows are filtered before pagination, so hidden rows do not result in short pages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 

@@ -1,7 +1,5 @@
 """Check a submitted job's routes against the tags of other jobs, and against the nodes that would serve them."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Work out which requests a blocked route would have matched, so that no other route serves them. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple

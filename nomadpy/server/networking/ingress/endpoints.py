@@ -1,7 +1,5 @@
 """Ingress.ListRoutes: routes with their instances and problems."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.ingress import IngressRoute, RouteInstance

@@ -1,7 +1,5 @@
 """The routes that one job declares, before they are compared with other jobs'. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

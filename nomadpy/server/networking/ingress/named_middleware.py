@@ -4,8 +4,6 @@ The first two are variables, so they are encrypted, and covered by ACLs and quot
 rather than dropped, because a route with a shorter prefix would then get its requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Which nodes should take ingress traffic, and which of them share a floating IP. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models import gotime
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, POOL_META, FloatingPeer
 from nomadpy.models.nodes.node import Node, is_drained, is_suspect, reboots_in_place

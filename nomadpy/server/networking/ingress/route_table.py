@@ -4,8 +4,6 @@ The state machine has already decided the claims of `ingress` and `proxy` blocks
 their claims are decided here: blocks win over tags, and older jobs over newer ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

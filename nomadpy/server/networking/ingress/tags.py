@@ -3,8 +3,6 @@
 Only tags whose meaning is known are accepted. Any other one raises TagError, because it may be what protects the service.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import NamedTuple

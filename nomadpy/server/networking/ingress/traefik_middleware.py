@@ -1,7 +1,5 @@
 """Translate Traefik's middleware settings. Pure. A setting that no translator reads is an error."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 

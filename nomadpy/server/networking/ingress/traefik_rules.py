@@ -1,7 +1,5 @@
 """Parse a Traefik router's rule into route prefixes. Pure."""
 
-from __future__ import annotations
-
 import re
 
 from nomadpy.models.network.ingress import (

@@ -3,8 +3,6 @@
 A connection to another node's port is masqueraded, so only the caller's node knows who opened it. Every node needs the list.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -4,8 +4,6 @@ A job can register any address, so only the addresses and ports that the cluster
 Otherwise one namespace could reset another's connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from nomadpy.models.allocations.allocation import Allocation

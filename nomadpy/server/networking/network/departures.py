@@ -3,8 +3,6 @@
 Every server derives the same journal from the log, so a node can switch between them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

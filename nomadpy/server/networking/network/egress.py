@@ -1,7 +1,5 @@
 """Warn about tasks that may run on a node from which they cannot reach anything outside the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.jobs.job import Job, TaskGroup

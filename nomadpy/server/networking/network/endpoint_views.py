@@ -1,7 +1,5 @@
 """Select the endpoints that a node needs, and compute what changed among them since an index."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections import deque

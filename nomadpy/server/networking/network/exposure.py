@@ -1,7 +1,5 @@
 """NetworkPolicy.Exposure: query every host, and list what machines outside the cluster can reach."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial

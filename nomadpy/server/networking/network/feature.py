@@ -1,7 +1,5 @@
 """Register the cluster network and its policies."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.networking.network.departures import DepartureJournal
 from nomadpy.server.networking.network.egress import EgressRule

@@ -1,7 +1,5 @@
 """Explain each port that a host leaves open: whose it is, why it is open, and what protects it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """NetworkPolicy.Perimeter: tell each node which ports to close, and which addresses are inside the cluster."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 

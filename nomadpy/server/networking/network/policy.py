@@ -1,7 +1,5 @@
 """NetworkPolicy.*: bind allocation addresses, send nodes the endpoints that they need, and check reachability."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.fsm import commands

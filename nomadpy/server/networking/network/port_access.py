@@ -1,7 +1,5 @@
 """Decide which of an allocation's host ports are closed to machines outside the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Trace a connection through the service proxies for `network check`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.jobspec.connect_variables import connect_services

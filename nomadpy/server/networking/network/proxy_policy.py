@@ -1,7 +1,5 @@
 """Apply network policy to the proxy's table. The kernel trusts the proxy, so it must not connect where a job could not."""
 
-from __future__ import annotations
-
 import functools
 
 from msgspec.structs import replace

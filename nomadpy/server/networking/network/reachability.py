@@ -4,8 +4,6 @@ Nothing in a result or an error depends on what exists in a namespace that the c
 an IP address, which the caller's task could also get by connecting.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address

@@ -1,7 +1,5 @@
 """ClusterNetwork.*: change the cluster network's settings, assign subnets, and tell nodes what changed."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -1,7 +1,5 @@
 """ClusterNetwork.CheckTunnels: have nodes ping each other through their tunnels, and report the pings that were lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Decide whether a connection to a published port that has no instance should wait for one. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import proxied_services_of
 from nomadpy.models.nodes.proxy import ProxiedService
 from nomadpy.state.engine.table import select

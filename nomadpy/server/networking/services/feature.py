@@ -1,7 +1,5 @@
 """Register the tables for the nodes' proxies and DNS servers."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from nomadpy.server.core_server import CoreServer

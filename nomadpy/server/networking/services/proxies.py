@@ -3,8 +3,6 @@
 All nodes request the same table, so it is built once per change and shared.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 

@@ -3,8 +3,6 @@
 The list can be large, so it is built and encoded off the event loop, once for all nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.models import calls

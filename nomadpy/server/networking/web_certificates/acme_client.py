@@ -1,7 +1,5 @@
 """Order one certificate from an ACME server (RFC 8555). Blocking; imported only if `server.acme` is set."""
 
-from __future__ import annotations
-
 import datetime
 import subprocess
 import threading
@@ -70,7 +68,7 @@ class _Network(client.ClientNetwork):
                 )
                 if not is_temporary or tries == NONCE_TRIES:
                     raise
-            except (errors.ClientError, OSError, ValueError):
+            except errors.ClientError, OSError, ValueError:
                 if not is_poll or tries == NONCE_TRIES:
                     raise
         raise OrderError("the server is no longer the leader")

@@ -1,7 +1,5 @@
 """Ingress.*: list, upload and delete ingress certificates, and deliver them to clients."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 

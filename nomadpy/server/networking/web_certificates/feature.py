@@ -1,7 +1,5 @@
 """Register the certificates of ingress host names."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.networking.ingress.route_table import wanted_certificates
 from nomadpy.server.networking.web_certificates.endpoints import WebCertificates

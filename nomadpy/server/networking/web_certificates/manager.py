@@ -1,7 +1,5 @@
 """The leader duty that issues and renews ingress certificates, once for the whole cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

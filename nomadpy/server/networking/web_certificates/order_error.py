@@ -1,7 +1,5 @@
 """The error of a failed ACME order."""
 
-from __future__ import annotations
-
 MAX_REASON = 300
 
 

@@ -1,7 +1,5 @@
 """Run ACME orders off the event loop, and pace them so that one namespace cannot use up the account's rate limit."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

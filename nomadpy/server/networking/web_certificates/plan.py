@@ -1,7 +1,5 @@
 """Decide which ingress certificates to track, issue, renew and delete. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Encrypt and decrypt the private keys of ingress certificates with the cluster's root keys."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.network.certificates import StoredCertificate

@@ -1,7 +1,5 @@
 """Wait until the ingress nodes answer a host name's challenge. The CA may contact any of them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Query when a CA wants a certificate renewed: ACME Renewal Information (RFC 9773)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime

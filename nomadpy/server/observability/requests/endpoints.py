@@ -1,7 +1,5 @@
 """Requests.*: the figures and the list of a namespace's ingress requests. Any server can respond."""
 
-from __future__ import annotations
-
 import math
 
 from msgspec.structs import replace

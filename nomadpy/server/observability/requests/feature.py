@@ -1,7 +1,5 @@
 """Register the metrics and logs of ingress requests."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.observability.requests.endpoints import RequestEndpoints
 

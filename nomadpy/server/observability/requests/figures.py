@@ -1,7 +1,5 @@
 """Collect request figures from the ingress nodes, and merge them."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 from collections.abc import Collection

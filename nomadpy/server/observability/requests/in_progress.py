@@ -1,7 +1,5 @@
 """Requests.InProgress: collect from the nodes what a stopping allocation is still serving."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.models.network.requests import (

@@ -1,7 +1,5 @@
 """Search the access logs of the ingress nodes, and merge the matches."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S

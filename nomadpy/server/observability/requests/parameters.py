@@ -1,7 +1,5 @@
 """Parse the parameters of queries about requests. Pure. Invalid values raise InvalidRequestError."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

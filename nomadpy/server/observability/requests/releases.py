@@ -1,7 +1,5 @@
 """Find when the code behind a route changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec
@@ -41,7 +39,7 @@ def _stack_releases(
     try:
         items = stored_items(reads, keyring, namespace, record_path(stack))
         record = msgspec.json.decode(items.get(RECORD_ITEM, "{}"), type=ReleaseList)
-    except (NomadError, msgspec.DecodeError, RecursionError):
+    except NomadError, msgspec.DecodeError, RecursionError:
         log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
         return []
     return [

@@ -1,7 +1,5 @@
 """Find the services, nodes and period that a query about requests covers. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from nomadpy.models.network.ingress import EXACT, HAPROXY_ATTRIBUTE, Route

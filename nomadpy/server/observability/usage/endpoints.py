@@ -4,8 +4,6 @@ Any server can respond, even without a leader. Access depends only on the namesp
 recorded with each series, so it still applies after a job is purged.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Query many nodes at once, and report those that did not respond."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Register usage history."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.observability.usage.endpoints import Usage
 

@@ -1,7 +1,5 @@
 """Merge the series of many nodes into one response. Pure."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Parse the parameters of usage queries. Pure. Invalid values raise InvalidRequestError."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

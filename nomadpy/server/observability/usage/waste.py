@@ -1,7 +1,5 @@
 """Compare reserved with used resources, by job and namespace. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Sentinel.*: manage job admission policies."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

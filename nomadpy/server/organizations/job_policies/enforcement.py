@@ -1,7 +1,5 @@
 """Apply policies to a submitted job, producing warnings or a rejection."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import sys

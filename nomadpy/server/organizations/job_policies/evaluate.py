@@ -3,8 +3,6 @@
 The CEL library has no cost limit and holds the GIL while it runs, so servers never import it.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import typing

@@ -1,7 +1,5 @@
 """Messages between a server and its policy worker process."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.access.namespace import Namespace

@@ -1,7 +1,5 @@
 """ACL.*AuthMethod* and ACL.*BindingRule*: how users log in and which permissions they get."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -1,7 +1,5 @@
 """Apply binding rules to a login's claims to determine its permissions. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

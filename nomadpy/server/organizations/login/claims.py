@@ -4,8 +4,6 @@ A mapping refers to a claim by name, or to a nested claim by JSON pointer, such 
 or `/groups/0`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

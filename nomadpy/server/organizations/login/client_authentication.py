@@ -2,8 +2,6 @@
 signed assertion.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Mapping
@@ -108,7 +106,7 @@ def _encode(
 ) -> str:
     try:
         return jwt.encode(claims, key, algorithm=algorithm, headers=dict(headers))
-    except (jwt.PyJWTError, ValueError, TypeError, AttributeError):
+    except jwt.PyJWTError, ValueError, TypeError, AttributeError:
         # Omit the cause, because its text may quote the key.
         raise InvalidRequestError(
             f"the OIDCClientAssertion key cannot sign with {algorithm}; check the auth method",

@@ -2,8 +2,6 @@
 token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Iterator

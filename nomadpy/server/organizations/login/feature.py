@@ -1,7 +1,5 @@
 """Register single sign-on."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.organizations.login.auth_methods import AuthMethods, BindingRules
 from nomadpy.server.organizations.login.endpoints import Logins

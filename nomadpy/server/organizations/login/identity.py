@@ -4,8 +4,6 @@ Leeways follow Nomad's auth methods: 0 selects the default, and a negative value
 leeway.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.access.auth_method import AuthMethodConfig
 from nomadpy.runtime.errors import LoginDeniedError
 from nomadpy.runtime.units import SECOND

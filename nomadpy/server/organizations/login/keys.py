@@ -1,7 +1,5 @@
 """Load public keys from PEM or a JSON Web Key Set, and verify signatures with them."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from typing import Any
@@ -74,7 +72,7 @@ def read_key_set(document: Any) -> list[Key]:
             public = jwt.PyJWK.from_dict(
                 {k: v for k, v in row.items() if k != "alg"}, algorithm
             ).key
-        except (jwt.PyJWTError, ValueError, TypeError, KeyError):
+        except jwt.PyJWTError, ValueError, TypeError, KeyError:
             continue
         keys.append(Key(str(row.get("kid", "")), public))
     return keys

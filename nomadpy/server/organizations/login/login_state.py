@@ -6,8 +6,6 @@ for EXPIRY_NS. The state's ID is also the request ID of the token write (fsm/ded
 makes it single-use.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hmac

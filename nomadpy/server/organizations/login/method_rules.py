@@ -1,7 +1,5 @@
 """Validate auth methods and binding rules. Pure."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -2,8 +2,6 @@
 identity.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re
@@ -269,7 +267,7 @@ def _object(reply: WebReply) -> dict[str, Any]:
     """A JSON object, {} for anything else."""
     try:
         return msgspec.json.decode(reply.body, type=dict[str, Any])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return {}
 
 

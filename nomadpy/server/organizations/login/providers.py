@@ -4,8 +4,6 @@ Providers rotate keys, so an unknown key triggers a refetch. This happens at mos
 REFETCH_S, so tokens with bogus key IDs cannot flood the provider.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar

@@ -6,8 +6,6 @@ own count, so a flapping link does not move counts back and forth. A new leader 
 timers and keeps existing failovers in the meantime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """Register the federation of regions."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.organizations.regions.federation import Federation
 

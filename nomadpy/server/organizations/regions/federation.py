@@ -2,8 +2,6 @@
 unreachable.
 """
 
-from __future__ import annotations
-
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool

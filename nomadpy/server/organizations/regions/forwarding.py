@@ -4,8 +4,6 @@ A forwarded request runs with the CLI role, so it can reach only API methods and
 checked here. It is never forwarded to a third region.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ Every second, the leader sends each region one query covering all jobs that are 
 have a failover block. The decision logic is in rollout.py and failover.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import DeploymentUpdate, JobRegister

@@ -8,8 +8,6 @@ A job with a `Rollout`, such as the output of `job inspect`, is already one regi
 stays in that region.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

@@ -8,8 +8,6 @@ User requests use separate connections, because each connection has a concurrenc
 blocking queries must not delay hellos.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -4,8 +4,6 @@ One blocking query returns all tables from the same snapshot, so a token never a
 its role and a leader change loses nothing. A failed query changes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

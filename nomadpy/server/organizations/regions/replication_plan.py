@@ -4,8 +4,6 @@ A locally written row is never overwritten by a different one. That is a conflic
 operator to resolve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

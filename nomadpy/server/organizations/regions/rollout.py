@@ -6,8 +6,6 @@ is healthy and waiting for the others. Each region decides for itself, so there 
 coordinator to lose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from nomadpy.models.jobs.job import Job, Multiregion, MultiregionStrategy

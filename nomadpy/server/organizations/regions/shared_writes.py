@@ -1,7 +1,5 @@
 """Send writes of shared objects to the authoritative region. Local tokens and the region's own objects are written here."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from operator import attrgetter

@@ -7,8 +7,6 @@ from these events, so they survive a leader change. Earlier evaluation results d
 leader does not scale in until it has collected its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import zlib

@@ -1,7 +1,5 @@
 """Register autoscaling and resource recommendations."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.scaling.autoscaling.autoscaler import Autoscaler
 from nomadpy.server.scaling.autoscaling.node_pool_loop import NodeScaler

@@ -4,8 +4,6 @@ This server commits a log entry before each script call, so a deposed leader nev
 script.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Run the operator's script that adds and removes the nodes of a pool."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Scaling.*: expose job scaling policies to autoscalers."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.autoscaling.scaling import (

@@ -1,7 +1,5 @@
 """Recommendation.*: list, submit, apply and dismiss task resource recommendations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -6,8 +6,6 @@ rate, so more groups only make a round longer. Usage is written to the log hourl
 recommendation changes, and a new leader resumes from there.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """`nomad-apm`: the CPU and memory usage of a group's allocations, queried from their clients."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

@@ -5,8 +5,6 @@ The operator configures the address, headers and CA (`server { autoscaler { apm 
 job file could make a server send requests to anything it can reach.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any
@@ -123,7 +121,7 @@ def number_at(document: Any, path: str, host: str) -> float:
             raise DefiniteError(f'the response from {host} has no "{path[:80]}"')
     try:
         value = math.nan if isinstance(current, bool) else float(current)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         value = math.nan
     if not math.isfinite(value):
         location = f'"{path[:80]}" in the response' if path else "the response"

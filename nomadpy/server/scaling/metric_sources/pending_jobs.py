@@ -1,7 +1,5 @@
 """`dispatch`: the number of a parameterized job's dispatches that are waiting for placement."""
 
-from __future__ import annotations
-
 from nomadpy.runtime.errors import NotFoundError
 from nomadpy.scheduler.scaling.policy import Check
 from nomadpy.scheduler.scaling.queries import Query, per_allocation

@@ -1,7 +1,5 @@
 """`proxy`: the requests, connections, latency and errors of a group's services, as nodes report them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.calls import ServiceTraffic

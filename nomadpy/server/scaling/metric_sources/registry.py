@@ -1,7 +1,5 @@
 """The available metric sources, keyed by the name that checks use."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from nomadpy.runtime.clock import Clock

@@ -1,7 +1,5 @@
 """The interface and query types for metric sources."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

@@ -1,7 +1,5 @@
 """Per-task CPU and memory usage, for recommendations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec
@@ -18,7 +16,7 @@ async def task_samples(nodes: NodeCaller, alloc: Allocation) -> dict[Target, flo
     """Return each running task's usage in MHz and MiB, or nothing if the node does not respond."""
     try:
         alloc_usage = await usage_of(nodes, alloc)
-    except (NomadError, msgspec.MsgspecError):
+    except NomadError, msgspec.MsgspecError:
         return {}
     samples: dict[Target, float] = {}
     for name, task in (alloc_usage.tasks or {}).items():

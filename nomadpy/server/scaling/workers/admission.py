@@ -1,7 +1,5 @@
 """Admit a job with workers, and its runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.fsm.commands import WarmRunStart

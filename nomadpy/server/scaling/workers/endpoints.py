@@ -1,7 +1,5 @@
 """Worker.Poll and Worker.Report: hand runs to the nodes of their workers, and record what comes back."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import WorkersReport

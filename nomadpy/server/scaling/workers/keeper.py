@@ -1,7 +1,5 @@
 """The leader loop that scales each job's workers, and moves the runs that no submission or result will move."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import JobDeregister, JobRegister, WarmQueueAdvance

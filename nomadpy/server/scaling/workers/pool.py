@@ -1,7 +1,5 @@
 """Decide how many workers a job has, and what the job that runs them looks like. Pure."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

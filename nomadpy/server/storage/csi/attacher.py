@@ -1,7 +1,5 @@
 """The leader loop that carries out the steps from decide.py."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Nodes claim volumes and check whether their plugins may act, and operators detach volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Call CSI controller plugins through the clients that run them."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 import msgspec

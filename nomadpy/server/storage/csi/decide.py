@@ -4,8 +4,6 @@ A volume is released from a node in only four ways: the node reports that it has
 from a node that is down, the users of a multi-node volume are fenced, or an operator confirms that the node is off.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Register CSI volumes and plugins."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.storage.csi.attacher import Attacher
 from nomadpy.server.storage.csi.claims import Claims

@@ -3,8 +3,6 @@
 Rejecting a volume when the log is applied would orphan its storage. Instead, the leader handles one request per quota at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """CSIVolume.List and Get, and CSIPlugin.*: read volumes and plugins from the state."""
 
-from __future__ import annotations
-
 import functools
 
 import msgspec

@@ -1,7 +1,5 @@
 """Validate CSI volume specifications and `csi_plugin` blocks against the state. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

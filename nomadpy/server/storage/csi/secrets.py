@@ -1,7 +1,5 @@
 """Encrypt and decrypt the secrets and mount flags of CSI volumes with the cluster's root keys."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

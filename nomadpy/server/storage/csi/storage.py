@@ -3,8 +3,6 @@
 The provider has no namespaces. Anything that derives from a volume in another namespace is hidden and cannot be used.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models import calls, gotime

@@ -1,7 +1,5 @@
 """Build the API's view of CSI volumes and plugins from a snapshot. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import asdict

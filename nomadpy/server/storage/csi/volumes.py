@@ -4,8 +4,6 @@ The controller is called before the state changes. CSI operations are idempotent
 repeated.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

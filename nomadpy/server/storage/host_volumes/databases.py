@@ -1,7 +1,5 @@
 """Find the volumes of `nomadpy postgres`, which pgBackRest backs up instead of a volume's schedule."""
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.host_volume import Database, HostVolume
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime.errors import ConfigError, CorruptionError
@@ -38,6 +36,6 @@ def settings_for(
         return None
     try:
         items = keyring.decrypt(keyring.open(root), namespace, variable.path, variable.sealed)
-    except (ConfigError, CorruptionError):
+    except ConfigError, CorruptionError:
         return None
     return dict(items)

@@ -5,8 +5,6 @@ node's response completes the record. Deletion works in reverse, after first mak
 unschedulable.
 """
 
-from __future__ import annotations
-
 import hashlib
 import uuid
 from collections.abc import Awaitable, Callable

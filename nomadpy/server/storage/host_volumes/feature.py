@@ -1,7 +1,5 @@
 """Register dynamic host volumes."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.storage.host_volumes.endpoints import HostVolumes
 

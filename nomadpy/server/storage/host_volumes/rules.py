@@ -1,7 +1,5 @@
 """Validate host volumes, and select a node for new ones. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from nomadpy.jobspec.schedules import cron

@@ -1,7 +1,5 @@
 """Find the host volumes that are used together, and must therefore be captured, moved and recovered together. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from nomadpy.fsm.commands import VolumeReplicationSet

@@ -1,7 +1,5 @@
 """Check that a job's images exist, and keep it on nodes that can run them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.jobs.job import Job

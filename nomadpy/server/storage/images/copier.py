@@ -1,7 +1,5 @@
 """The leader loop that copies stacks' registry images into the cluster, and loads images on replica hosts, as releases.py directs."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Decide where images are stored and when they are deleted. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Container, Iterator

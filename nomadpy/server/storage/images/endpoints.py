@@ -3,8 +3,6 @@
 Servers store no blobs. They relay each uploaded chunk to the node that the image's row names.
 """
 
-from __future__ import annotations
-
 import functools
 
 import msgspec

@@ -1,7 +1,5 @@
 """The leader loop that replicates, verifies, backs up and collects images, as decide.py directs."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Container

@@ -1,7 +1,5 @@
 """Image.*: resolve tags through the nodes, which can reach the registries, and report on the images of stacks."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 

@@ -1,7 +1,5 @@
 """Match the platforms of pushed images with the CPUs of nodes. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 

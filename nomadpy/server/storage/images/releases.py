@@ -1,7 +1,5 @@
 """Decide which registry images the cluster copies for its stacks, and which nodes fetch an image in advance. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Validate image manifests and the image references of jobs. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models import images
 from nomadpy.models.images import ImageManifest
 from nomadpy.models.jobs.job import Job

@@ -1,7 +1,5 @@
 """Read what namespaces record about images in their variables: registry logins, and the images of earlier releases."""
 
-from __future__ import annotations
-
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.images import MAX_IMAGES
 from nomadpy.models.registries import login_path, parse_image

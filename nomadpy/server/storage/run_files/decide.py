@@ -1,7 +1,5 @@
 """Decide where the blobs of run files are stored, and which are still needed. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Container, Iterable, Iterator, Sequence
 

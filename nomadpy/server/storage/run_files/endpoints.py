@@ -1,7 +1,5 @@
 """RunFile.*: give new blobs a second copy and record them, and tell clients where inputs are."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

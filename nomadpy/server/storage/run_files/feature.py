@@ -1,7 +1,5 @@
 """Register the input and output files of runs."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.storage.run_files.endpoints import RunFiles
 from nomadpy.server.storage.run_files.following import RunFollowing

@@ -3,8 +3,6 @@
 The cursor holds all state, so any server can continue, and access is checked again for each piece.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """The leader loop that replaces lost copies of run files, and deletes those that no run refers to."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from functools import partial

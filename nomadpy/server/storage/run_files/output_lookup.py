@@ -3,8 +3,6 @@
 Nothing is copied. Files are stored by namespace and digest, and they stay for as long as any run refers to them.
 """
 
-from __future__ import annotations
-
 import bisect
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """RunFile.Upload and RunFile.Download: relay files between a caller and the nodes. Servers keep nothing on disk."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

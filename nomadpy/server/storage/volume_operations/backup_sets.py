@@ -4,8 +4,6 @@ Small volumes on one node are captured at one moment. Otherwise, databases and d
 saved before its row is never missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import graphlib

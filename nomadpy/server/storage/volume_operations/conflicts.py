@@ -1,7 +1,5 @@
 """Tell a node which copies of its volume exist, and resolve the conflicts that it then reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reconcile the volumes that nodes report with the servers' records, and list the copies that were set aside."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """HostVolume.Backup, Restore, Move, Recover and Cancel record an operation for runner.py. Backups and DeleteBackup go to the node."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

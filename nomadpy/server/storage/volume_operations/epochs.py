@@ -1,7 +1,5 @@
 """Bring a volume's epoch up to date after the log itself went back, as when an only server is rolled back."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.fsm.commands import VolumeReplicasWrite

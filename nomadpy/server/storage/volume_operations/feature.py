@@ -1,7 +1,5 @@
 """Register the backups, restores and moves of host volumes."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.storage.volume_operations.conflicts import VolumeConflictEndpoints
 from nomadpy.server.storage.volume_operations.copies import VolumeCopyEndpoints, VolumeReconciler

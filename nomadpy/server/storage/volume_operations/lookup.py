@@ -1,7 +1,5 @@
 """Find the volume of a request, and its backups."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest
 from nomadpy.models.calls.volume_replicas import ReplicationWrite

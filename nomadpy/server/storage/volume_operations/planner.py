@@ -1,7 +1,5 @@
 """Work out what a requested move, recovery or restore would do, from the copies that nodes have."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

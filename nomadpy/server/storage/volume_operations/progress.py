@@ -9,8 +9,6 @@ A recovery creates the target, restores on it and switches. It never touches the
 relocation.py describes the same steps for the operations that use a replica instead of the repository.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

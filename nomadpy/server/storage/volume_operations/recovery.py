@@ -1,7 +1,5 @@
 """Decide whether a volume may be recovered, and from which backup. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

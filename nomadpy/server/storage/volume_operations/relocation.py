@@ -12,8 +12,6 @@ The steps have the names of those that use the backup repository, which released
 After a recovery or restore, the source's node sets its copy aside.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

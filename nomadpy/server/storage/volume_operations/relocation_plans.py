@@ -1,7 +1,5 @@
 """Plan the moves, recoveries and restores that go through a replica. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

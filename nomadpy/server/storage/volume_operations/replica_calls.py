@@ -1,7 +1,5 @@
 """Make the requests to nodes that copy volumes and act on their replicas, and wait for the results."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence

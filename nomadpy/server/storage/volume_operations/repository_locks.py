@@ -4,8 +4,6 @@ The locks are short leases in the leader's memory, so they work in every log for
 of its predecessor have expired.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.calls.volume_backups import (
     REPOSITORY_LEASE_S,
     RepositoryLockReply,

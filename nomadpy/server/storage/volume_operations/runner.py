@@ -3,8 +3,6 @@
 Steps are idempotent and recorded in the log, so a new leader repeats the one that was in progress.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

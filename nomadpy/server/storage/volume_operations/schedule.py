@@ -1,7 +1,5 @@
 """Decide when a volume is backed up, by its own schedule or the cluster's policy, and what is kept. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.cluster.backups import Retention
 from nomadpy.models.nodes.host_volume import HostVolume

@@ -1,7 +1,5 @@
 """Choose the node that a volume moves to, so that the jobs that use it can follow. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

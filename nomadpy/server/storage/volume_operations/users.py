@@ -1,7 +1,5 @@
 """Stop the allocations that use volumes, and reschedule their jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.fsm.commands import AllocTransition

@@ -1,7 +1,5 @@
 """Find the volumes that disagree with their copies, or that have failed over to one. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node, has_left
 from nomadpy.models.nodes.volume_backup import ABANDONED, UNAVAILABLE_ATTRIBUTE, copies_on

@@ -1,7 +1,5 @@
 """HostVolume.Replication and SetReplication: read and change how a volume is replicated."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models import calls

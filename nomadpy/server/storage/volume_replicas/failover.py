@@ -1,7 +1,5 @@
 """Decide when to recover volumes whose owner has agreed to it in advance, and which allocations that fences. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition

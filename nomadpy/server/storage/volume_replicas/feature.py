@@ -1,7 +1,5 @@
 """Register the replication of host volumes."""
 
-from __future__ import annotations
-
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.storage.volume_replicas import alert_checks
 from nomadpy.server.storage.volume_replicas.endpoints import ReplicationEndpoints

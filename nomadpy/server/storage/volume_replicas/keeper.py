@@ -3,8 +3,6 @@
 Nothing is remembered across terms. A new leader starts an interrupted transfer again, and the nodes resume it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial

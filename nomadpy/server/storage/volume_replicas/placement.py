@@ -1,7 +1,5 @@
 """Choose the node that stores the replicas of a set of volumes, and decide which replicas to delete. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

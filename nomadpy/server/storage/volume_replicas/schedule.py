@@ -4,8 +4,6 @@ A pause should last under a second. A set that needs longer gets a higher limit 
 that its writers lose the same share of their time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Describe how well a set of volumes is protected, from what nodes have confirmed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

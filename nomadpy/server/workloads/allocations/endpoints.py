@@ -2,8 +2,6 @@
 them.
 """
 
-from __future__ import annotations
-
 import functools
 
 from nomadpy.fsm import commands
@@ -212,7 +210,7 @@ class Allocs:
         key = signing_authority(keys, ttl_s=ttl_s, now_ns=now_ns)
         try:
             return self._key() if key is None else self._keyring.open(key)
-        except (ConfigError, CorruptionError):
+        except ConfigError, CorruptionError:
             # An old key that can no longer be unwrapped must not keep tasks from starting.
             return self._key()
 

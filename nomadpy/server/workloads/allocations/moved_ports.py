@@ -4,8 +4,6 @@ Such an allocation cannot be repaired in place: the address is in its environmen
 forwarding rules. It is replaced as by `alloc stop`. Allocations without ports are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from nomadpy.models.allocations.allocation import Allocation

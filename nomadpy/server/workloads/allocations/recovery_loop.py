@@ -1,7 +1,5 @@
 """Replace the allocations that failed because of an interruption. recovery_rules.py decides which ones did."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import AllocTransition

@@ -4,8 +4,6 @@ Such a group may be a one-off command, whose own failure is final, or a worker t
 Timing tells them apart: the worker fails soon after it was started again, or while part of its stack is interrupted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.allocations import interruptions

@@ -9,8 +9,6 @@ backlog exceeded the client timeout, each update would reach the front just as i
 written repeatedly without ever being acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -5,8 +5,6 @@ the same subset, which changes little as instances come and go. The hash matches
 both return the same instances.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import itertools

@@ -1,7 +1,5 @@
 """Alloc.ScheduleState: task schedules, which are a Nomad Enterprise feature."""
 
-from __future__ import annotations
-
 from typing import Never
 
 from nomadpy.models import calls

@@ -1,7 +1,5 @@
 """Give up on allocations that the scheduler keeps on a down node, once an operator has said that it will not return."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Fail a deployment whose canaries return errors for too many of their ingress requests. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -1,7 +1,5 @@
 """Deployment.*: reads and operator actions."""
 
-from __future__ import annotations
-
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer

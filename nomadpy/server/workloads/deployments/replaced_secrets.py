@@ -9,8 +9,6 @@ setting as a secret would leave almost nothing to revert. These count:
 - Passwords in URLs, private keys, and password hashes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping

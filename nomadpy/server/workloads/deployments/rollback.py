@@ -4,8 +4,6 @@ The descriptions match Nomad's because programs parse them. A version that would
 is not registered again, so a failed rollback does not trigger another one.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.jobspec.data_mounts import detached_mounts

@@ -6,8 +6,6 @@ promotion and rollback. The same reports never trigger a second version, however
 ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -2,8 +2,6 @@
 current.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

@@ -3,8 +3,6 @@
 The first blocker wins, in this order: operator action, capacity, a download, health.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ watcher calls it after changes and at deadlines. The behavior matches Nomad's de
 watcher.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ eligible or has never seen, or by any class if its constraints escape computed c
 that appears between an evaluation's snapshot and the time it blocks is not missed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.models.scheduling.evaluation import Evaluation

@@ -4,8 +4,6 @@ Shares are updated from the change feed. They are used only with `fair_share { m
 }` or when frameworks are registered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Generic, TypeVar
 

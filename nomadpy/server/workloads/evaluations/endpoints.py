@@ -1,7 +1,5 @@
 """Eval.*: list and read evaluations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models import calls

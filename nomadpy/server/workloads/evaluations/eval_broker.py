@@ -8,8 +8,6 @@ Pure: `now` (monotonic seconds) and tokens are arguments. The behavior matches N
 evaluation broker.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

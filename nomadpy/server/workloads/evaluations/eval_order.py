@@ -7,8 +7,6 @@ restarts at the current virtual time, so it can neither bank credit nor get stuc
 Pure. Source: start-time fair queueing (Goyal, Vin, Cheng, 1996); dominant shares (Ghodsi and others, NSDI 2011).
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable
 

@@ -5,8 +5,6 @@ that reach the delivery limit as failed. See eval_broker.py for ordering, and bl
 for which changes unblock which evaluations.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

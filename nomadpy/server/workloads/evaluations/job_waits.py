@@ -8,8 +8,6 @@ Pure. The cost of a change is proportional to the number of jobs that depend on 
 jobs.
 """
 
-from __future__ import annotations
-
 from nomadpy.jobspec.dependencies import BATCH_TYPES, COMPLETE
 from nomadpy.models.jobs.dependency_wait import Wait
 from nomadpy.models.scheduling.evaluation import Evaluation

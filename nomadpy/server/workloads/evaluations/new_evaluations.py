@@ -3,8 +3,6 @@
 Pure; IDs come from an Entropy.
 """
 
-from __future__ import annotations
-
 from nomadpy.jobspec.schedules.periodic import is_periodic
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.node import Node

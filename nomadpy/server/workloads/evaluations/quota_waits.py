@@ -7,8 +7,6 @@ the outcome, the rest are reconsidered. None is tried twice for the same capacit
 (blocked_evals.py).
 """
 
-from __future__ import annotations
-
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.quotas import usage

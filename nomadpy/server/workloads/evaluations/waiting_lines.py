@@ -6,8 +6,6 @@ or the broker. Each evaluation that leaves the front releases two more, so a lar
 Each parameterized job has its own lines, so that the scheduler sees the next run of every job and lets them take turns.
 """
 
-from __future__ import annotations
-
 import bisect
 import hashlib
 

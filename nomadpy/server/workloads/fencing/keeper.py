@@ -5,8 +5,6 @@ Renewals are not logged, so a new leader counts every lease from the start of it
 and a node's status plays no part: marking a node down early cannot shorten a lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 

@@ -1,7 +1,5 @@
 """Decide whether an allocation on an unreachable node has certainly stopped, and what must wait for that. Pure."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index

@@ -5,8 +5,6 @@ nodes and expired tokens.
 come from the objects' own timestamps, so every leader reaches the same result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

@@ -5,8 +5,6 @@ never scheduled. An evaluation is kept if a live job may still need it, because 
 are running or awaiting replacement.
 """
 
-from __future__ import annotations
-
 from nomadpy.fsm.commands import EvalDelete
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions

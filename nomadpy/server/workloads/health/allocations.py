@@ -1,7 +1,5 @@
 """Decide whether each of a job's allocations works, and describe the problem if it does not. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, NamedTuple
 

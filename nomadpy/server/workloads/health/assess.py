@@ -1,7 +1,5 @@
 """The definition of a job's health. Pure: every API route, event, metric and webhook reports this result."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Serve job health to reads. A job is assessed again only after one of its rows changes or a deadline passes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.fsm.commands import JobHealthUpdate

@@ -1,7 +1,5 @@
 """Find how the failing dependencies of nodes affect a job. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -1,7 +1,5 @@
 """Degrade a job whose tasks are healthy while its ingress requests fail. Pure."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.models.jobs.health import DEGRADED, FAILING_REQUESTS, JobHealth

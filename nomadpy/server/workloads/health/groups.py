@@ -1,7 +1,5 @@
 """Assess one task group from its allocations and from the scheduler's attempts to place the rest. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Report allocations that started without their predecessor's ephemeral disk. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.allocations.allocation import Allocation

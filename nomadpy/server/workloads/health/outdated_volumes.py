@@ -1,7 +1,5 @@
 """Find the volume that a running allocation could not start on again. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index

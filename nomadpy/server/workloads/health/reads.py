@@ -1,7 +1,5 @@
 """Answer reads that include job health: Job.Health, and the job lists."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Hashable
 

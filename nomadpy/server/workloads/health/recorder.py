@@ -3,8 +3,6 @@
 The leader assesses and proposes, so the definition of health can change between releases without a new log format.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

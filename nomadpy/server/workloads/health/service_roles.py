@@ -1,7 +1,5 @@
 """Apply the `nomadpy.health` tag, which changes what a service's failing checks mean for its job. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nomadpy.models.jobs.job import DATABASE_META, Job

@@ -4,8 +4,6 @@ An event is queued by the same log entry that records the change, and removed on
 leader therefore resumes with the same events and IDs. The URL and headers may hold secrets, so they are never logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

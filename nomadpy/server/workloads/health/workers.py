@@ -1,7 +1,5 @@
 """The health of a job whose runs go to warm workers. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs import run as run_states
 from nomadpy.models.jobs.health import SCALED_TO_ZERO, JobHealth, LastRun

@@ -1,7 +1,5 @@
 """Report the parts of a `connect` block that the node's own proxy cannot provide, each by name."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 

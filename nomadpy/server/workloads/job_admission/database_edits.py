@@ -1,7 +1,5 @@
 """Find what a job file would undo of the changes that `nomadpy postgres` made to a database's job. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import DATABASE_META, Job
 
 

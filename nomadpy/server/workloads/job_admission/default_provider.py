@@ -1,7 +1,5 @@
 """Default a service's provider to Consul, as Nomad does, in a cluster that has an external Consul."""
 
-from __future__ import annotations
-
 from typing import Any
 
 _NESTED = ("TaskGroups", "Tasks")

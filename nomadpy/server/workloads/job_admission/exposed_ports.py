@@ -1,7 +1,5 @@
 """Check services that a proxy or a route exposes on a port number instead of a port label."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.server.kernel.settings import ServerSettings

@@ -1,7 +1,5 @@
 """Check a job against the current nodes, variables and policies that the caller is allowed to read."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Restore the extensions of a job that Nomad's Go SDK read and wrote back without them, as `nomad job start` does."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

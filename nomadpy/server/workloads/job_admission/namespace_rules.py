@@ -5,8 +5,6 @@ Rules are checked when a job is registered, planned, validated or reverted. Tigh
 does not affect running jobs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Decide which parent a submitted job has. A child runs with its parent's identity, so `ParentID` is not trusted."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.acl.permissions import Rights

@@ -1,7 +1,5 @@
 """Warn about the settings in a `resources` block that have no effect in this cluster."""
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resizing import HARD_LIMIT, resize_obstacle, wants_resizing
 from nomadpy.models.jobs.stack_meta import is_converted

@@ -1,7 +1,5 @@
 """Validate job scaling policies against the available metric sources."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -3,8 +3,6 @@
 Checks and lookups that depend on the cluster's state or on the caller still run for every job.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Sequence
 from typing import cast
@@ -75,7 +73,7 @@ class SimilarJobs:
             return None
         try:
             key = msgspec.msgpack.encode((namespace, {**raw, **dict.fromkeys(names)}))
-        except (OverflowError, UnicodeEncodeError, RecursionError):
+        except OverflowError, UnicodeEncodeError, RecursionError:
             return None
         if len(key) > MAX_JOB_BYTES:
             return None

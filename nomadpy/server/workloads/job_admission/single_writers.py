@@ -1,7 +1,5 @@
 """Reject a job version that would start a second writer on a database's files, whichever route it takes."""
 
-from __future__ import annotations
-
 from nomadpy.acl.principal import Principal
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.jobspec.validation.writers import writer_errors

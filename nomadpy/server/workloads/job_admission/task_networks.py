@@ -1,7 +1,5 @@
 """Check the network that each task really gets against the job's network policy and its namespace's rules."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Keep the jobs of a team's namespace away from the host and from other teams, even on nodes that allow more. Pure."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ The registration response warns about the latter, because users could not otherw
 ignored setting from a pending one. Remove an entry when its feature is implemented.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.jobs.job import Job, TaskGroup, all_services
 from nomadpy.models.jobs.task import Task
 from nomadpy.server.workloads.job_admission.connect import connect_errors, connect_warnings

@@ -1,7 +1,5 @@
 """Job.Logs: stream the logs of a job and its children from every client."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.calls.job_logs import JobLogsRead

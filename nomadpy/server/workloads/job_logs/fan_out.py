@@ -4,8 +4,6 @@ The output is JSON lines. Each is a log line, a Warning, an Unreachable node, th
 logs, or an empty heartbeat.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Validate the filters of a log request. Pure."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Merge the batches of several nodes into one sequence in time order. Pure."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from operator import itemgetter

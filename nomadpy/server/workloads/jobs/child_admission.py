@@ -1,7 +1,5 @@
 """Admit the child of a parameterized job, for both the runs API and Nomad's dispatch route."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

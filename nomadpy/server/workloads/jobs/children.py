@@ -1,7 +1,5 @@
 """Job.Dispatch and Job.PeriodicForce: launch a child of a parameterized or periodic job."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from msgspec.structs import replace

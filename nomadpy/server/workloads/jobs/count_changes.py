@@ -1,7 +1,5 @@
 """Change the count of a task group on the leader, for users and for the autoscaler."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

@@ -3,8 +3,6 @@
 Dependency status comes from scheduler/dependencies.py, so it always agrees with the scheduler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.jobspec.dependencies import FAIL, all_dependencies, target_of, targets

@@ -1,7 +1,5 @@
 """Job.Graph: job dependencies, and a job's dispatch queue."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.calls import Read

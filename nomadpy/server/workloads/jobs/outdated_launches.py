@@ -4,8 +4,6 @@ Otherwise, a launch that can never start would hold up the schedule even after t
 run, so the work is neither dropped nor repeated.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.fsm.commands import JobRegister

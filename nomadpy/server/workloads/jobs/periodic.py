@@ -4,8 +4,6 @@ Each launch is a separate job named after its launch time, so a new leader never
 launch that came due while there was no leader runs once after the election.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Sequence

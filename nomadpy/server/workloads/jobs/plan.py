@@ -1,7 +1,5 @@
 """Job.Plan: a dry run of job registration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Job.List, Job.Get and the other job reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

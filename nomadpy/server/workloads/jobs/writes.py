@@ -1,7 +1,5 @@
 """Job.Register, Job.Deregister and the other job writes."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

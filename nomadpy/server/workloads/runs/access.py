@@ -4,8 +4,6 @@ Access comes from a capability in the namespace, from a policy's `runs` rule for
 the job's `callers`. A `runs` rule with `deny` overrides all three.
 """
 
-from __future__ import annotations
-
 from nomadpy.acl.compiled import runs_place
 from nomadpy.acl.missing_permission import refusal
 from nomadpy.acl.permissions import Rights

@@ -1,7 +1,5 @@
 """Decide which results to archive, and which segments to delete early. Pure."""
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The leader loop that archives older results, and keeps the archive within its limit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Stop many runs at once: all of a job's on request (Run.CancelAll), and those that missed their start deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """List a job's runs in order, from both the table of runs and the archive."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Build the signed notice of a run's result, in the Standard Webhooks format. Pure."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 

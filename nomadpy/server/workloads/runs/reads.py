@@ -1,7 +1,5 @@
 """Run.Get and Run.List: read runs, and wait for a result."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

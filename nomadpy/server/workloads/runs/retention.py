@@ -1,7 +1,5 @@
 """Advance the retention clock and delete expired results. See state/tables/run_limits.py, and archiver.py for archived ones."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

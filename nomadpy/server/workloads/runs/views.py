@@ -1,7 +1,5 @@
 """Present a stored run to a caller: add its place in the queue, and withhold what the caller cannot read."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nomadpy.acl.permissions import Rights

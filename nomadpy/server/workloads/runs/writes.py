@@ -1,7 +1,5 @@
 """Run.Submit, Run.Retry, Run.Cancel and Run.Delete."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

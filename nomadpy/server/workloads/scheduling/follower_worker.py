@@ -8,8 +8,6 @@ the follower fails, the batch returns to the broker immediately and does not cou
 delivery.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.models.scheduling.follower_planning import PlanBatch, PlannedBatch, PlannerCheck

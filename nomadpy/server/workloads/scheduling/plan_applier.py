@@ -11,8 +11,6 @@ is never complete without its placements, or vice versa. Evictions are checked t
 dropped if one of its allocations can no longer be evicted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 

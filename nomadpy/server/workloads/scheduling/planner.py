@@ -1,7 +1,5 @@
 """Run the scheduler off the event loop on any server, reusing the node table between passes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

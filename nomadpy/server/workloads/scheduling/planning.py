@@ -3,8 +3,6 @@
 These calls have no side effects, so it does not matter whether the caller is still the leader or still waiting.
 """
 
-from __future__ import annotations
-
 from nomadpy.models.cluster.agent import SchedulerWorker
 from nomadpy.models.scheduling.follower_planning import (
     PlanBatch,

@@ -1,7 +1,5 @@
 """A FIFO readers-writer lock that lets workers plan either concurrently or exclusively."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -5,8 +5,6 @@ Pure: `now` is an argument. The behavior matches Nomad's plan rejection tracker,
 limit on how many nodes are marked ineligible.
 """
 
-from __future__ import annotations
-
 import collections
 
 REASON = "Node marked as ineligible for scheduling due to multiple plan rejections"

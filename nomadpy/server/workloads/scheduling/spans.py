@@ -10,8 +10,6 @@
 Nothing is remembered between entries, so a new leader continues the same traces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from nomadpy.models import gotime

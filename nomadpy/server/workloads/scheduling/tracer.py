@@ -1,7 +1,5 @@
 """The leader duty that emits the servers' spans. Followers apply the same entries, but emit nothing."""
 
-from __future__ import annotations
-
 from nomadpy.runtime import logs
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty

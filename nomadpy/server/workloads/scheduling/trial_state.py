@@ -1,7 +1,5 @@
 """Register a job in a copy of the state, for plans and explanations. Pure."""
 
-from __future__ import annotations
-
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import Entry, JobRegister

@@ -1,7 +1,5 @@
 """Scheduler.Simulate and Scheduler.Rebalance: preview allocation moves and rebalance the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

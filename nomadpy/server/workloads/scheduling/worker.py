@@ -11,8 +11,6 @@ offloads to a follower. Their plans can conflict, so after SHARED_ROUNDS rounds 
 exclusively. Only exclusive rounds count as attempts.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The scheduler workers for one leadership term."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

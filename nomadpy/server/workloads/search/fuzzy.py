@@ -3,8 +3,6 @@
 The search scans every object, off the event loop. Only the number of results is limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nomadpy.models import calls

@@ -1,7 +1,5 @@
 """Search.Prefix: prefix search across all object types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nomadpy.models import calls

@@ -1,7 +1,5 @@
 """The Docker driver loads cluster images into a real daemon, separately for each namespace."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Credential helpers and config files that Docker's library cannot use."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Translating a task and a policy into Docker's create request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Device plugin reservations in containers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

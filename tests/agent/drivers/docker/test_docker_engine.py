@@ -1,7 +1,5 @@
 """Docker daemon endpoints and in-stream errors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

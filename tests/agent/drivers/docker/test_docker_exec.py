@@ -1,7 +1,5 @@
 """Commands in a container, against a scripted daemon on loopback: with TLS, and when the connection ends early."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

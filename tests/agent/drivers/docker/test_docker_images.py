@@ -1,7 +1,5 @@
 """Image pulls and garbage collection, with a real daemon and a registry on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Orphaned container cleanup on a real daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The log follower against a fake daemon that keeps every message, with agent crashes at any point."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The container network that the Docker driver reports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

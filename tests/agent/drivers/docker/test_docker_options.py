@@ -3,8 +3,6 @@
 The daemon's time zone is not UTC, which affects some log drivers.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Shared pulls, progress events and timeouts, with a scripted fetch on virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Container bugs reported against other orchestrators, on a real daemon: exit codes, memory, final output and ports."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Locating cgroups from the kernel's tables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.agent.drivers.isolation.cgroups import (

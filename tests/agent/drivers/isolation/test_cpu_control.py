@@ -1,7 +1,5 @@
 """CPU weights, reserved cores and memory statistics, read from the kernel's files for real tasks of every driver."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

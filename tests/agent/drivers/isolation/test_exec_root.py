@@ -1,7 +1,5 @@
 """What an `exec` task sees of its host, with a real runtime. The host is a directory that the test sets up."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

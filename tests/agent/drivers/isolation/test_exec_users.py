@@ -1,7 +1,5 @@
 """Who `exec` tasks run as: denied IDs, host namespaces and dynamic users, with a real runtime and agent."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from pathlib import Path

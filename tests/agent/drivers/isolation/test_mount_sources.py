@@ -1,7 +1,5 @@
 """A task that replaces a mount source with a symlink after the agent's check gains nothing: real Docker and runc."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What every isolating driver must do, checked against its real runtime."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The jobs of docs/hadoop with a real Hadoop from Maven Central."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The `java` driver's options and fingerprint."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A container, a JVM and a VM in one group network, under a real agent that is killed."""
 
-from __future__ import annotations
-
 import urllib.request
 
 import pytest

@@ -1,7 +1,5 @@
 """Podman-specific options and behavior, on a real service."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The `qemu` driver's command line, fingerprint and shutdown."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """The files that `cluster init` and `cluster join` write, and how bare `init` is resolved. No agent is started."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

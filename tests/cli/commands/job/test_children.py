@@ -1,7 +1,5 @@
 """`job dispatch` and `job periodic force`."""
 
-from __future__ import annotations
-
 import pathlib
 from typing import Any
 

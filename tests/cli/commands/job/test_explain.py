@@ -1,7 +1,5 @@
 """What `job explain` prints."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

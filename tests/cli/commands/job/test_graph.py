@@ -1,7 +1,5 @@
 """Rendering the job dependency graph as text."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.cli.commands.job.graph import drawn, queue_table

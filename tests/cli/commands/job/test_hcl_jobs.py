@@ -1,7 +1,5 @@
 """Job files in HCL on the command line."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 from typing import Any

@@ -1,7 +1,5 @@
 """Job commands: requests, output and exit codes."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 from typing import Any

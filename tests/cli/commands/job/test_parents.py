@@ -1,7 +1,5 @@
 """`job status` for periodic, parameterized and pending jobs."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 from typing import Any

@@ -1,7 +1,5 @@
 """`job restart` and `job history`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`job init`, `fmt` and `job inspect -hcl`."""
 
-from __future__ import annotations
-
 import json
 import pathlib
 import shlex

@@ -1,7 +1,5 @@
 """Requests and output of `operator gossip keyring`, `setup vault -check`, `alloc pause` and `monitor export`."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """`operator debug`: what is in the archive, and what is not."""
 
-from __future__ import annotations
-
 import base64
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """Requests and validation of `operator raft`, `operator autopilot set-config` and `operator snapshot`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

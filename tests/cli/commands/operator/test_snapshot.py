@@ -1,7 +1,5 @@
 """`operator snapshot state` and `redact`: what they show, and that no key material is left."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

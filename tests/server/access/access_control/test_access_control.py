@@ -1,7 +1,5 @@
 """ACLs on full servers: token resolution on each server, and list filtering."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

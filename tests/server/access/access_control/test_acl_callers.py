@@ -1,7 +1,5 @@
 """Visibility of policies, tokens and roles."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.access.acl_requests import (

@@ -1,7 +1,5 @@
 """Validation and responses of the policy, token and role endpoints."""
 
-from __future__ import annotations
-
 import pathlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Task certificates and identities, which only the allocation's own node can get, and the root keys that sign them."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 from typing import Any

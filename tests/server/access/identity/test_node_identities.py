@@ -1,7 +1,5 @@
 """Signed node identities and introduction tokens."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

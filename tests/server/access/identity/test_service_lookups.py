@@ -1,7 +1,5 @@
 """`acl { restrict_service_lookups = true }` on the servers: the API, and the grants that nodes get."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

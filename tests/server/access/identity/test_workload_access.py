@@ -1,7 +1,5 @@
 """What a task may do with its own identity: read its job's variables, and what policies give its job."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.fsm import commands

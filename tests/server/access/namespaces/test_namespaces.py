@@ -1,7 +1,5 @@
 """Namespace RPCs: validation, namespace rules and object scoping."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Quota RPCs: validation, usage reports and unblocking."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

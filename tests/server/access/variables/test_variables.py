@@ -1,7 +1,5 @@
 """Variables on full servers: storage, lock timing across leader changes, and key rotation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Node drains: concurrency, ordering, and complete drains on a running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

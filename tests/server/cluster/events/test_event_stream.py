@@ -1,7 +1,5 @@
 """Event stream subscribers: delivery, resumption and termination."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from typing import Any

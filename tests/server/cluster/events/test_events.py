@@ -1,7 +1,5 @@
 """The events that each command emits, and the secrets that they omit."""
 
-from __future__ import annotations
-
 import typing
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """Heartbeat TTLs, and what happens when they expire."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A server does not mistake its own event loop stall for a node or leader failure."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Node endpoints for agents and operators, including allocation updates."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

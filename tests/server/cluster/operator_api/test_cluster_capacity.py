@@ -1,7 +1,5 @@
 """Total and allocated cluster capacity."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.nodes.node import DrainStrategy

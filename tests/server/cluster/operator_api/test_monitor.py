@@ -1,7 +1,5 @@
 """Streaming one server's log through another."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

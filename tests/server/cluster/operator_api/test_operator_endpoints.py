@@ -1,7 +1,5 @@
 """Settings, health, pools and searches."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

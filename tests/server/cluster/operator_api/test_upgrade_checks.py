@@ -1,7 +1,5 @@
 """Jobs that use Vault without an identity are listed, and task schedules are rejected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Membership changes in a running cluster: joining, promotion, removal and rejoining."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

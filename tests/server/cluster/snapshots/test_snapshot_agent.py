@@ -1,7 +1,5 @@
 """Scheduled snapshots: leader-only atomic writes, retention, failure reports and restores."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

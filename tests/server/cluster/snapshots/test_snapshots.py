@@ -1,7 +1,5 @@
 """Operator snapshots: contents, validation, and restoring every server at the same index."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import io

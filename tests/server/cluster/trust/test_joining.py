@@ -1,7 +1,5 @@
 """Machines join with a token, and any surviving server can renew their certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

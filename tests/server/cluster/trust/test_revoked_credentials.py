@@ -1,7 +1,5 @@
 """Tokens that a stolen client or server holds stop working."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.agent.servers.peer_reads import PeerReads

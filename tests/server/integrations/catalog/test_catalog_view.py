@@ -1,7 +1,5 @@
 """Consul's view of job services. Expected values are from Nomad 1.11.3 registering the same service in Consul 1.7.3."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

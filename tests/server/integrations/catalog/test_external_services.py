@@ -1,7 +1,5 @@
 """Services, nodes and checks that are registered through Consul's API."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

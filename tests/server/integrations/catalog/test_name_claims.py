@@ -1,7 +1,5 @@
 """Which namespace a flat service name refers to."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

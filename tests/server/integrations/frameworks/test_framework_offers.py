@@ -1,7 +1,5 @@
 """Resource offers: fairness between frameworks and jobs, filters, hoarding and reservations."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

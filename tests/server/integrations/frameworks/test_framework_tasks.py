@@ -1,7 +1,5 @@
 """The tasks of frameworks: admission, updates, failover of frameworks and leaders, nodes that leave."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Leader duties are restored from the state on election and stopped when leadership is lost."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

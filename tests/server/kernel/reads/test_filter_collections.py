@@ -1,7 +1,5 @@
 """`any`, `all` and mismatched comparisons, checked against a simple reference evaluator."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Responses that Nomad's Go API client relies on, as Nomad 1.11.3 gives them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Blocking queries, consistency modes and pagination."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

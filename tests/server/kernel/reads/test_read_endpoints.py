@@ -1,7 +1,5 @@
 """Object and list reads, including not-found errors."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

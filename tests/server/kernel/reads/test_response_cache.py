@@ -1,7 +1,5 @@
 """Encoded rows and responses are shared while valid, within a memory limit."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

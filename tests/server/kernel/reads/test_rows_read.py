@@ -1,7 +1,5 @@
 """Requests and duties read the rows that they need, however many others there are, and long reads pause."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 from collections.abc import Callable

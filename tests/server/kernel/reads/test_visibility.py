@@ -1,7 +1,5 @@
 """Rows are filtered by namespace before pagination."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nomadpy.models.envelope import QueryOptions

@@ -1,7 +1,5 @@
 """Conflicts between static, dynamic, proxy and agent ports, and namespace rules for ports and host names."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """Services with a `proxy` block: port ownership, and the table that nodes watch."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

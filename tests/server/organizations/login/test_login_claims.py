@@ -1,7 +1,5 @@
 """Claim mappings and selectors, compared with an independent implementation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

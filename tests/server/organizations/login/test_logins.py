@@ -1,7 +1,5 @@
 """JWT logins: when a token is issued, and each reason for rejection."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

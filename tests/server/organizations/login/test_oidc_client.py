@@ -1,7 +1,5 @@
 """OIDC redirect URIs and client authentication."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from pathlib import Path

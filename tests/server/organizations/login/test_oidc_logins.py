@@ -1,7 +1,5 @@
 """OIDC logins at a provider that uses the optional parts of the specifications, as Keycloak can."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from urllib.parse import parse_qs, urlsplit
 

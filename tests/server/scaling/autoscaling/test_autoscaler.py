@@ -1,7 +1,5 @@
 """The leader's autoscaler, on full servers with virtual time and scripted node reports."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

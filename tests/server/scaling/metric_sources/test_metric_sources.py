@@ -1,7 +1,5 @@
 """Metric sources for scaling policies, including their handling of malformed responses."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Host volume endpoints: validation, node selection and node failures."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Cluster images on virtual time: real servers, and the real image code of clients on temporary directories."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

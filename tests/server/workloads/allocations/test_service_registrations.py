@@ -1,7 +1,5 @@
 """ServiceRegistration RPCs: agent reports, lists and instance selection."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

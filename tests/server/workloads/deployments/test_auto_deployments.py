@@ -1,7 +1,5 @@
 """Automatic canary promotion and rollback to the last stable version."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Canaries on a running server: placed, reported, promoted, and never failed for waiting."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A deployment always reports what each group is waiting for."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Deployments advance as allocations become healthy, and fail otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Setting allocation health manually advances or fails a deployment."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

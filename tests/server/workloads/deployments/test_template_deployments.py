@@ -1,7 +1,5 @@
 """With change_mode "deploy", all reports of changed template inputs result in one regular deployment."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The leader's store of node traffic reports."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.calls import ServiceTraffic, TrafficReport

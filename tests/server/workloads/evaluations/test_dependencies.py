@@ -1,7 +1,5 @@
 """On running servers, dependent jobs are placed as soon as possible, even across leader changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

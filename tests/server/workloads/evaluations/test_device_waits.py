@@ -1,7 +1,5 @@
 """Evaluations blocked on a device or port wake when one becomes available, and not on other node updates."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

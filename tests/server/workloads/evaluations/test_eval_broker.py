@@ -1,7 +1,5 @@
 """The evaluation broker, with time as an explicit input."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

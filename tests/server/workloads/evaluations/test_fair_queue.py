@@ -1,7 +1,5 @@
 """Fair queuing: no starvation, weighted namespaces, and priority then age within a namespace."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Which evaluations the leader wakes when their dependencies change, and at what cost."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

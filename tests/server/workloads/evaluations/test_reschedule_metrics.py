@@ -1,7 +1,5 @@
 """A reschedule is reported even when its delay ends between two scrapes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from nomadpy.daemon.gauges.broker import RETAIN_S, BrokerGauges

@@ -1,7 +1,5 @@
 """Evaluations that an operator deletes while the broker is paused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

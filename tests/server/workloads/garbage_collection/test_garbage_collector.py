@@ -1,7 +1,5 @@
 """Garbage collection of old terminal objects, and what it must keep."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 tests/e2e/test_job_health.py has the table of failures.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The health webhook on virtual time. Every simulator seed also checks it under faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

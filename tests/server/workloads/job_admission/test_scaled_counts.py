@@ -1,7 +1,5 @@
 """Re-registering a job preserves its scaled count."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nomadpy.models import calls

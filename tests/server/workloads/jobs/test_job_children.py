@@ -1,7 +1,5 @@
 """Dispatches of parameterized jobs, and launches of periodic ones at exact times."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Job endpoints: stored state, error messages and side effects."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

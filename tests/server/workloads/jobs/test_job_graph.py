@@ -1,7 +1,5 @@
 """The job graph: nodes, edges, states, the queue and visibility."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

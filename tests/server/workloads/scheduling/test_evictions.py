@@ -1,7 +1,5 @@
 """How the plan applier handles preemptions when the state has changed."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.calls import JobWrite, SchedulerConfigWrite

@@ -1,7 +1,5 @@
 """The Job.Explain and Eval.Explain RPCs."""
 
-from __future__ import annotations
-
 import pytest
 
 from nomadpy.models.calls import JobWrite

@@ -1,7 +1,5 @@
 """Followers that plan: when they help, what their failures cost, and conflicts between planners."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

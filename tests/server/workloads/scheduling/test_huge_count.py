@@ -1,7 +1,5 @@
 """State from an earlier release may contain a job whose count is too large to schedule."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.fsm.commands import JobRegister

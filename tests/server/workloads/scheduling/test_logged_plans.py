@@ -1,7 +1,5 @@
 """Plans are packed in the log once every server supports it, and give the same state on all servers."""
 
-from __future__ import annotations
-
 from nomadpy.fsm.codec import decode_entry
 from nomadpy.fsm.commands import Command, PackedPlans, PlanResults
 from nomadpy.raft.pysyncobj_seam import REGULAR

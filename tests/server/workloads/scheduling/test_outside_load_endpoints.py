@@ -1,7 +1,5 @@
 """Outside load on a running server: reports, the setting, warnings and relief."""
 
-from __future__ import annotations
-
 from nomadpy.models import calls
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.nodes.outside_load import OUTSIDE_LOAD_ATTRIBUTE, OVERLOADED_ATTRIBUTE

@@ -1,7 +1,5 @@
 """Plans are checked against the latest state. Valid parts are committed, and the rest is retried."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

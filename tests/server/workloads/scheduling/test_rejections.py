@@ -1,7 +1,5 @@
 """Nodes with repeated plan rejections are marked ineligible, a few at a time."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation

@@ -1,7 +1,5 @@
 """Scheduler.Simulate and Scheduler.Rebalance on a running server."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The scheduler worker: conflicts, exhausted attempts, scheduler errors and blocked evaluations."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

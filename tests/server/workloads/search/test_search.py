@@ -1,7 +1,5 @@
 """Fuzzy search and scaling policy lists."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The flags and help of the commands that manage hosts over SSH."""
 
-from __future__ import annotations
-
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, text
 

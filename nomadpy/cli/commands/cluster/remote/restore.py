@@ -1,7 +1,5 @@
 """Run `cluster restore`: build its options, confirm its plan, and print its result."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nomadpy.api_client.client import Client

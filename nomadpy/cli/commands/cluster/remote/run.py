@@ -1,7 +1,5 @@
 """Run each operation over SSH: build its options, confirm its plan, and apply it."""
 
-from __future__ import annotations
-
 from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.cluster.remote.terminal import (
     Terminal,

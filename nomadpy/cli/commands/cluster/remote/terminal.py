@@ -1,7 +1,5 @@
 """Translate the flags that host operations share, and connect an operation to the terminal."""
 
-from __future__ import annotations
-
 import getpass
 import sys
 from collections.abc import Sequence

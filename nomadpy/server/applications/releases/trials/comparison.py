@@ -3,8 +3,6 @@
 Both get the same mix of requests, so background errors, scanners and an outside outage affect them alike.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Decide from direct requests whether a service's new instances work as its old ones do. Pure: times are inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Decide which jobs of a release get a trial, and note which pages work on their old instances."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 

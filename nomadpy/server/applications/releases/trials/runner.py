@@ -4,8 +4,6 @@ The state machine keeps requests from an instance that has not passed (state/tab
 keeps its deployment from going on.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
