@@ -3,24 +3,27 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, Protocol, TypeVar
+from typing import Protocol
+
+import msgspec
 
 from nomadpy.rpc.dispatch import Handler, StreamHandler
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.runtime.errors import ConnectionLostError, DefiniteError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Registry(Protocol):
     """The part of the RPC dispatcher that registers handlers."""
 
-    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+    def register[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], handler: Handler[Q, R]
+    ) -> None:
         """Serve a method of rpc/methods/."""
         ...
 
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+    def register_stream[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], handler: StreamHandler[Q]
+    ) -> None:
         """Serve a streaming method."""
         ...
 
@@ -31,16 +34,20 @@ class _GuardedRegistry(ABC):
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
 
-    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+    def register[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], handler: Handler[Q, R]
+    ) -> None:
         """See Registry."""
         self._registry.register(method, self._guarded(handler))
 
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+    def register_stream[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], handler: StreamHandler[Q]
+    ) -> None:
         """See Registry."""
         self._registry.register_stream(method, self._guarded(handler))
 
     @abstractmethod
-    def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]: ...
+    def _guarded[**P, T](self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]: ...
 
 
 class AfterRestore(_GuardedRegistry):
@@ -54,7 +61,7 @@ class AfterRestore(_GuardedRegistry):
         self._restored = restored
         self._timeout_s = timeout_s
 
-    def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+    def _guarded[**P, T](self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
         async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
             try:
                 async with asyncio.timeout(self._timeout_s):
@@ -79,7 +86,7 @@ class UntilStop(_GuardedRegistry):
         super().__init__(registry)
         self._is_stopping = is_stopping
 
-    def _guarded(self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+    def _guarded[**P, T](self, handler: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
         async def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
             self._check()
             try:

@@ -11,7 +11,7 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -35,8 +35,6 @@ STOP_S = 2.0
 STEADY_S = 60.0
 """A plugin that runs this long has its restart backoff reset."""
 _STDERR_SHOWN = 500
-
-T = TypeVar("T")
 
 
 class ExternalSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -157,7 +155,7 @@ class ExternalPlugin:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    async def _request(self, method: str, params: dict[str, Any], kind: type[T]) -> T:
+    async def _request[T](self, method: str, params: dict[str, Any], kind: type[T]) -> T:
         session = self._session
         if session is None:
             raise DeviceError(f"device plugin {self.name} is not running")

@@ -8,14 +8,12 @@ import functools
 import math
 import types
 from decimal import Decimal
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.runtime.units import SECOND
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
@@ -36,7 +34,7 @@ def problems(config: dict[str, Any], schema: type[msgspec.Struct]) -> list[str]:
     return errors
 
 
-def decode(config: dict[str, Any], schema: type[T]) -> T:
+def decode[T: msgspec.Struct](config: dict[str, Any], schema: type[T]) -> T:
     """Return the typed config, treating None as unset. Raises ValueError listing every error."""
     if errors := problems(config, schema):
         raise ValueError("; ".join(errors))

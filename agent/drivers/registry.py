@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,8 +31,6 @@ log = logs.get(__name__)
 FINGERPRINT_TIMEOUT_S = 5.0
 """For the first fingerprint, which the agent's startup waits for."""
 LATER_FINGERPRINT_TIMEOUT_S = 90.0
-D = TypeVar("D", bound=Driver)
-P = TypeVar("P", bound=msgspec.Struct)
 
 
 class Drivers(Mapping[str, Driver]):
@@ -181,14 +179,14 @@ async def _fingerprint(driver: Driver, timeout_s: float) -> DriverFingerprint:
         return DriverFingerprint(detected=False, healthy=False, description=reason)
 
 
-def _checked(name: str, make: Callable[[], D]) -> D:
+def _checked[D: Driver](name: str, make: Callable[[], D]) -> D:
     try:
         return make()
     except ValueError as error:
         raise ConfigError(f'plugin "{name}": {error}') from error
 
 
-def _policy(name: str, config: Mapping[str, Any], schema: type[P]) -> P:
+def _policy[P: msgspec.Struct](name: str, config: Mapping[str, Any], schema: type[P]) -> P:
     try:
         return decode(dict(config), schema)
     except ValueError as error:

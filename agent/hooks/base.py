@@ -15,7 +15,7 @@ passed to the next `prepare`.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -264,10 +264,7 @@ class HookedAlloc(Protocol):
         ...
 
 
-Subject = TypeVar("Subject")
-
-
-class Hook(Generic[Subject]):
+class Hook[Subject]:
     """Base class whose steps do nothing; see the module docstring.
 
     name: the key of its stored state, so it must never change. limit_s: the timeout for `before_stop` and `stop`.

@@ -2,26 +2,24 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
-from nomadpy.agent.hooks.base import Hook, HookState, Prepared, SetupError, Subject, combined
+from nomadpy.agent.hooks.base import Hook, HookState, Prepared, SetupError, combined
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
-_Subject = TypeVar("_Subject", contravariant=True)
 
-
-class _Step(Protocol[_Subject]):
+class _Step[Subject](Protocol):
     """A method of a hook."""
 
     __name__: str
 
-    async def __call__(self, subject: _Subject, state: HookState, /) -> None: ...
+    async def __call__(self, subject: Subject, state: HookState, /) -> None: ...
 
 
-class HookWalk(Generic[Subject]):
+class HookWalk[Subject]:
     """The hooks of one task or allocation, with their states."""
 
     def __init__(

@@ -127,7 +127,7 @@ class OutsideLoad:
         self._tasks = TasksUse(cpu=tasks.cpu, memory_mb=tasks.memory, disk_mb=tasks.disk)
         if not self._loads:
             # Restored tasks may not have been measured yet, and must not count as outside load.
-            tasks = Load(*map(max, tasks, allocated))
+            tasks = Load(*map(max, tasks, allocated, strict=False))
         self._add(node, unreserved_load(node, use, tasks, stats), allocated)
         attributes = self._report()
         if attributes != self.attributes:

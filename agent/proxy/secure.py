@@ -7,7 +7,6 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable
-from typing import TypeVar
 
 from nomadpy.agent.proxy.relay import BUFFER, BUFFER_VIEW, End, Relay
 from nomadpy.runtime.event_loop.relay_selector import READ, RelaySelector
@@ -16,10 +15,8 @@ CHUNK_BYTES = 64 * 1024
 _LENGTH_BYTES = 4
 _END_MARKER = bytes(_LENGTH_BYTES)
 
-_T = TypeVar("_T")
 
-
-async def step(sock: ssl.SSLSocket, act: Callable[[], _T]) -> _T:
+async def step[T](sock: ssl.SSLSocket, act: Callable[[], T]) -> T:
     """Retry a nonblocking TLS operation, such as a handshake or read, until it completes. Raises OSError."""
     loop = asyncio.get_running_loop()
     while True:

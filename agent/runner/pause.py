@@ -3,9 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
 class TaskPause:
@@ -41,10 +38,10 @@ class TaskPause:
         while self._current is not None:
             await self._current[1].wait()
 
-    def deferred(self, start: Callable[[], AsyncIterator[_T]]) -> AsyncIterator[_T]:
+    def deferred[T](self, start: Callable[[], AsyncIterator[T]]) -> AsyncIterator[T]:
         """Start a command after the pause, because container runtimes reject it until then."""
 
-        async def later() -> AsyncIterator[_T]:
+        async def later() -> AsyncIterator[T]:
             await self.until_over()
             async for item in start():
                 yield item

@@ -17,7 +17,7 @@ from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import nodes
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime import logs
@@ -51,11 +51,15 @@ class PooledCaller:
         self._pool = pool
         self._address = address
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Call over the connection to this server."""
         return await self._pool.call(self._address, method, request, timeout_s=timeout_s)
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Open a stream over the connection to this server."""
         return self._pool.open(self._address, method, request)
 
@@ -149,7 +153,9 @@ class ClientCaller:
         self._entropy = entropy
         self._local_context = CallContext(peer=Identity(role="client", region=region, name="local"))
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Call as this node. A write gets a request ID and is retried until a leader accepts it."""
         if method.where == "node" and self._owns(request):
             return await self._dispatcher.dispatch_local(method, request, self._local_context)
@@ -161,7 +167,9 @@ class ClientCaller:
             request = msgspec.structs.replace(request, options=with_id)
         return await self._write(method, request, timeout_s)
 
-    async def _write(self, method: Method[Q, R], request: Q, timeout_s: float | None) -> R:
+    async def _write[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, timeout_s: float | None
+    ) -> R:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (timeout_s or WRITE_WAIT_S)
         failure: NomadError | None = None
@@ -179,7 +187,9 @@ class ClientCaller:
                 raise failure
             await asyncio.sleep(RETRY_S)
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Open a stream as this node."""
         if method.where == "node" and self._owns(request):
             return self._dispatcher.open_local(method, request, self._local_context)
@@ -193,7 +203,9 @@ class LocalLink:
         self._dispatcher = dispatcher
         self._local_context = CallContext(peer=Identity(role="server", region=region, name="local"))
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Call the agent, canceling the call after timeout_s."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -201,7 +213,9 @@ class LocalLink:
         except TimeoutError as cause:
             raise DeadlineError(f"{method}: no response within {timeout_s} seconds") from cause
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Open a stream to the agent."""
         return self._dispatcher.open_local(method, request, self._local_context)
 

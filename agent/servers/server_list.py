@@ -9,9 +9,11 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
+import msgspec
+
 from nomadpy.models.calls import ServerAddress
 from nomadpy.rpc.caller import Caller, Stream
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
@@ -99,7 +101,9 @@ class FailoverCaller:
         self._servers = servers
         self._connect = connect
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Try each server until one accepts the request. Raises the last server's error."""
         last: UnreachableError | NoLeaderError | NotLeaderError | None = None
         for address in self._servers.ordered():
@@ -113,12 +117,16 @@ class FailoverCaller:
                 raise
         raise last or UnreachableError("no known servers")
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Open a stream on the first server that can be reached."""
         return self._open(method, request)
 
     @asynccontextmanager
-    async def _open(self, method: StreamMethod[Q], request: Q) -> AsyncIterator[Stream]:
+    async def _open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AsyncIterator[Stream]:
         last: UnreachableError | None = None
         for address in self._servers.ordered():
             opening = self._connect(address).open(method, request)

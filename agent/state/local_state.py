@@ -12,7 +12,7 @@ import concurrent.futures
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -31,8 +31,6 @@ _HOOK = "hook/"
 
 Versions without hooks ignore these keys, so they need no format change.
 """
-
-T = TypeVar("T")
 
 
 class NodeIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -437,7 +435,7 @@ class SQLiteState:
 
         await self._run(work)
 
-    async def _run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    async def _run[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         job = _Job(work)
         self._jobs.append(job)
         self._thread.submit(self._commit_waiting)

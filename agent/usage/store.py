@@ -9,7 +9,6 @@ import sqlite3
 import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -26,7 +25,6 @@ from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 
-T = TypeVar("T")
 Sample = tuple[int, list[tuple[Source, Totals]]]
 """The Unix time of an interval's start, and what each source accumulated in it."""
 
@@ -98,7 +96,7 @@ class UsageStore:
         with self._lock:
             self._close()
 
-    def _use(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _use[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         with self._lock:
             try:
                 return self._attempt(work)
@@ -118,7 +116,7 @@ class UsageStore:
             except sqlite3.Error as error:
                 raise OSError(str(error)) from error
 
-    def _attempt(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _attempt[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         try:
             database = self._database or self._open()
             with database:

@@ -15,7 +15,7 @@ import re
 import signal
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -46,8 +46,6 @@ _VERSION = re.compile(r"v?\d+(\.\d+)*[-+.0-9A-Za-z~]*")
 _MAX_ID = (1 << 32) - 2
 _SHOWN_BYTES = 500
 _LAST_WAIT_S = 5.0
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 class VolumePluginError(DefiniteError):
@@ -363,7 +361,7 @@ def _executables(plugin_dir: Path) -> list[Path]:
     return executables
 
 
-def _decode(plugin: str, raw: bytes, kind: type[T]) -> T:
+def _decode[T: msgspec.Struct](plugin: str, raw: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(raw, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as cause:

@@ -116,7 +116,7 @@ class _Scan:
             return "state"
         return "plain" if self._is_complete else "partly plain"
 
-    def _files(self) -> Generator[tuple[_Parts, _FileKind], None, None]:
+    def _files(self) -> Generator[tuple[_Parts, _FileKind]]:
         """Yield the directory and the kind of each file, within the limits."""
         count = 0
         while self._pending:

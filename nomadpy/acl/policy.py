@@ -7,7 +7,7 @@ import functools
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -186,9 +186,6 @@ class RunRules(Wire, frozen=True, kw_only=True):
 
     name: str = ""
     policy: str = ""
-
-
-_Named = TypeVar("_Named", ServiceRules, RunRules)
 
 
 class NamespaceRules(Wire, frozen=True, kw_only=True):
@@ -438,7 +435,9 @@ class _Reader:
                 self._check_capabilities(fields, noun, known)
                 yield VariablePath(path_spec=path, capabilities=in_effect(fields.capabilities))
 
-    def _named_rules(self, entry: Entry, kind: type[_Named]) -> list[_Named]:
+    def _named_rules[Named: (ServiceRules, RunRules)](
+        self, entry: Entry, kind: type[Named]
+    ) -> list[Named]:
         """Earlier releases ignored this key, so a mistake in it is treated as an unknown key, and stored policies still load."""
         before = len(self.problems)
         rules = []

@@ -7,9 +7,11 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from nomadpy.api.context import Api
 from nomadpy.api.messages import Request
-from nomadpy.api.request import LARGE_BODY_BYTES, T, as_struct, body_bytes
+from nomadpy.api.request import LARGE_BODY_BYTES, as_struct, body_bytes
 from nomadpy.jobspec.parsing.decode import decode, load_json
 from nomadpy.runtime.errors import InvalidRequestError
 
@@ -17,7 +19,7 @@ _NOMAD_USER_AGENTS = ("Go-http-client/", "nomadpy-migrate")
 """Nomad's Go SDK, which its CLI and Terraform provider use, and our copy of a Nomad cluster."""
 
 
-async def body_and_omissions(
+async def body_and_omissions[T: msgspec.Struct](
     api: Api, request: Request, kind: type[T], extensions: Mapping[str, str]
 ) -> tuple[T, tuple[str, ...]]:
     """Return the body, and the extensions that keep their stored values. Raises InvalidRequestError.

@@ -46,7 +46,7 @@ def is_form(headers: Mapping[str, str]) -> bool:
     return headers.get("Content-Type", "").lower().startswith("multipart/form-data")
 
 
-async def parts(request: Request, timeout_s: float) -> AsyncGenerator[Part, None]:
+async def parts(request: Request, timeout_s: float) -> AsyncGenerator[Part]:
     """Yield a form's fields. The caller limits their number. timeout_s: for each read."""
     async with _reading(timeout_s):
         reader = MultipartReader(request.headers, request.content)

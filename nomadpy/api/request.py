@@ -8,7 +8,7 @@ import base64
 import hashlib
 import re
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import hdrs, web
@@ -22,8 +22,6 @@ from nomadpy.jobspec.parsing.decode import decode_body
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, QueryOptions, WriteOptions
 from nomadpy.rpc.authorization import Capability
 from nomadpy.runtime.errors import InvalidRequestError, TooLargeError
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 LARGE_BODY_BYTES = 64 << 10
 """A larger body is decoded in a thread: a job of this size takes about 10 ms."""
@@ -213,7 +211,9 @@ async def body_bytes(api: Api, request: Request) -> bytes:
     return body
 
 
-async def body_of(api: Api, request: Request, kind: type[T], *, optional: bool = False) -> T:
+async def body_of[T: msgspec.Struct](
+    api: Api, request: Request, kind: type[T], *, optional: bool = False
+) -> T:
     """The body as a struct, by Go's rules (keys in any case, unknown ones ignored, null is the default).
 
     Raises InvalidRequestError with Nomad's text; `optional` takes an empty body for the struct's defaults.
@@ -239,7 +239,7 @@ async def raw_body(
         raise InvalidRequestError("the request body's JSON is nested too deeply") from cause
 
 
-def as_struct(raw: dict[str, Any], kind: type[T]) -> T:
+def as_struct[T: msgspec.Struct](raw: dict[str, Any], kind: type[T]) -> T:
     """A decoded dict as its struct. Raises InvalidRequestError naming the field."""
     try:
         return msgspec.convert(raw, kind)

@@ -1,7 +1,7 @@
 """Handlers for routes that make a single RPC and return its result."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -14,8 +14,6 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.rpc.method import Method
 from nomadpy.runtime.errors import InvalidRequestError
-
-Body = TypeVar("Body", bound=msgspec.Struct)
 
 
 async def read(
@@ -88,7 +86,7 @@ def writer(
     return handle
 
 
-def upserter(
+def upserter[Body: msgspec.Struct](
     method: Method[Any, Answer],
     body_type: type[Body],
     build_call: Callable[[Body, WriteOptions], msgspec.Struct],

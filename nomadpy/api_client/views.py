@@ -5,17 +5,15 @@ whatever is sent back or hashed must be the document itself.
 """
 
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.errors import NomadError
 
-View = TypeVar("View", bound=msgspec.Struct)
 
-
-def view(kind: type[View], document: msgspec.Struct | dict[str, Any]) -> View:
+def view[View: msgspec.Struct](kind: type[View], document: msgspec.Struct | dict[str, Any]) -> View:
     """Return a document as a struct. Raises CliError."""
     try:
         return msgspec.convert(document, kind)
@@ -28,7 +26,7 @@ def view(kind: type[View], document: msgspec.Struct | dict[str, Any]) -> View:
         raise CliError(f"Cannot read a {kind.__name__}: {error}") from error
 
 
-def views(
+def views[View: msgspec.Struct](
     kind: type[View], documents: Iterable[msgspec.Struct | dict[str, Any]] | None
 ) -> list[View]:
     """Like `view`, for a list that may be null."""

@@ -5,20 +5,18 @@ import concurrent.futures
 import io
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from nomadpy.backups import layout
 from nomadpy.backups.s3 import StorageError
 from nomadpy.models.cluster.backup_calls import StorageCheck, TaskResult
 
-T = TypeVar("T")
 CHECK_TIMEOUT_S = 40.0
 """Covers loading botocore on a busy host, and its attempts to connect."""
 REQUEST_TIMEOUT_S = 25.0
 """For a few small requests that a person waits for."""
 
 
-async def in_thread(work: Callable[[], T], url: str, timeout_s: float) -> T:
+async def in_thread[T](work: Callable[[], T], url: str, timeout_s: float) -> T:
     """Run in a daemon thread, so that a stalled request neither occupies a scheduler thread nor delays shutdown."""
     future: concurrent.futures.Future[T] = concurrent.futures.Future()
 

@@ -3,18 +3,16 @@
 import ipaddress
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.hcl.suggest import did_you_mean
 from nomadpy.runtime.errors import ConfigError
 
-T = TypeVar("T")
-
 OPTIONS: dict[str, Option[Any]] = {}
 
 
-class Option(Generic[T]):
+class Option[T]:
     """One key. fallback: what an invalid value counts as, with a warning, because a release accepted any text there."""
 
     def __init__(
@@ -71,7 +69,7 @@ def _matching(pattern: str, expected: str) -> Callable[[str], str]:
     return parse
 
 
-def _listed(parse: Callable[[str], T]) -> Callable[[str], tuple[T, ...]]:
+def _listed[T](parse: Callable[[str], T]) -> Callable[[str], tuple[T, ...]]:
     return lambda text: tuple(parse(part.strip()) for part in text.split(",") if part.strip())
 
 

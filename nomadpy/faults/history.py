@@ -7,7 +7,7 @@ never will, and `info` if it may have or may still.
 import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -19,7 +19,6 @@ FOREVER = 1 << 62
 Kind = Literal["invoke", "ok", "fail", "info"]
 Outcome = Literal["ok", "conflict", "fail", "info"]
 OUTCOMES: tuple[Outcome, ...] = ("ok", "conflict", "fail", "info")
-T = TypeVar("T")
 
 
 class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

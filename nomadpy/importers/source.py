@@ -5,14 +5,12 @@ Each field tracks whether it was read, so that the report can list the unread on
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.jobspec.parsing.document import Items, Node, Scalar
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
-
-T = TypeVar("T")
 
 BLOCKER = "blocker"
 """The kind of remark for a difference that can affect an application's data, its access or whether it works."""
@@ -162,7 +160,7 @@ class Field:
         """Parse a boolean in any YAML spelling."""
         return self.choice(_FLAGS, default)
 
-    def choice(self, meanings: Mapping[str, T], default: T) -> T:
+    def choice[T](self, meanings: Mapping[str, T], default: T) -> T:
         """Look up the value among the choices, ignoring case."""
         if not self.text():
             return default

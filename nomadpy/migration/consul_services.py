@@ -1,7 +1,7 @@
 """Report the services in a Consul catalog that no job registers, because they disappear with Consul."""
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -15,8 +15,6 @@ _JOB_PREFIX = "_nomad"
 _ADVICE = (
     "register it as an external service, with `consul services register` or /v1/catalog/register"
 )
-
-T = TypeVar("T")
 
 
 class _Instance(msgspec.Struct):
@@ -43,7 +41,7 @@ def report_external(consul: Client, token: str) -> Iterator[Outcome]:
         yield Outcome(KIND, "", "*", "skipped", [note])
 
 
-def _read(consul: Client, token: str, path: str, shape: type[T]) -> T:
+def _read[T](consul: Client, token: str, path: str, shape: type[T]) -> T:
     headers = {"X-Consul-Token": token} if token else None
     response = consul.raw("GET", f"/v1/catalog/{path}", headers=headers)
     if (

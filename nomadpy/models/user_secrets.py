@@ -5,7 +5,7 @@ cluster. Both find a job wherever it is nested, as in an allocation, a release o
 """
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -14,8 +14,6 @@ from nomadpy.models.allocations.compact_event import whole
 from nomadpy.models.jobs import job, resources, service, task, task_blocks
 from nomadpy.models.network import middleware
 from nomadpy.models.network.secret_tags import REDACTED, is_redacted, secret_in
-
-T = TypeVar("T")
 
 _JOB_FIELDS: dict[type, frozenset[str]] = {
     kind: frozenset(names.split())
@@ -85,7 +83,7 @@ class JobRedactor:
         # The original is kept so that its ID is not reused.
         self._done: dict[int, tuple[job.Job, job.Job]] = {}
 
-    def redact(self, value: T) -> T:
+    def redact[T](self, value: T) -> T:
         """Return a copy of the same shape and types. The keys of maps, such as variable names, remain."""
         redacted: T = self._value(value, is_secret=False)
         return redacted

@@ -9,7 +9,7 @@ seconds.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -32,11 +32,6 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.method import AnyMethod, Method
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
 from nomadpy.runtime.event_loop.task_owner import Tasks
-
-C = TypeVar("C", bound=msgspec.Struct)
-"""The context of a call (rpc/dispatch.py)."""
-R = TypeVar("R")
-T = TypeVar("T")
 
 LOOK_AGAIN_S = 2.0
 """How often the caller of a stream is checked."""
@@ -119,7 +114,7 @@ class Guard:
         """See `Authority`."""
         return self._authority.known(token, live=live)
 
-    async def decide(
+    async def decide[T](
         self,
         token: str,
         rule: Callable[[Rights, Objects], T],
@@ -155,7 +150,7 @@ class Entrance:
         # Cached from the last call, because most calls come from the agent's own API and share a context.
         self._last: tuple[Any, Principal, Any] = (None, NOBODY, None)
 
-    async def call(
+    async def call[C: msgspec.Struct, R](
         self,
         guard: Guard,
         handler: Callable[[C, Any], Awaitable[R]],
@@ -189,7 +184,7 @@ class Entrance:
             # Permissions changed or a new object appeared while the reply was being built, so build it again.
             principal, seen = now, seen_now
 
-    async def stream(
+    async def stream[C: msgspec.Struct](
         self,
         guard: Guard,
         handler: Callable[[C, Any, Stream], Awaitable[None]],
@@ -251,7 +246,7 @@ class Entrance:
             newest=newest,
         )
 
-    def _context_for(self, context: C, principal: Principal) -> C:
+    def _context_for[C: msgspec.Struct](self, context: C, principal: Principal) -> C:
         last_context, last_principal, admitted = self._last
         if last_context is not context or last_principal is not principal:
             admitted = msgspec.structs.replace(context, principal=principal, needs=self._needs)

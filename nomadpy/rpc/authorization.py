@@ -11,7 +11,7 @@ request's namespace, and a denial otherwise. A `deny` rule for one object overri
 """
 
 from collections.abc import Callable, Iterable
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 import msgspec
 
@@ -30,8 +30,6 @@ from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit
 from nomadpy.rpc import denials
-
-Q = TypeVar("Q", bound=msgspec.Struct)
 
 Capability = Literal[
     "agent:read",
@@ -167,7 +165,7 @@ class NoObjects:
         return None
 
 
-Rule = Callable[[Needs, Rights, Q, Objects], Q]
+type Rule[Q: msgspec.Struct] = Callable[[Needs, Rights, Q, Objects], Q]
 """Returns the request to pass to the handler, or raises PermissionDeniedError. Pure.
 
 The ID of an object that the caller may not see is replaced with a nonexistent one.
@@ -202,29 +200,35 @@ def namespace_of(request: Any) -> str:
 # -- rules ------------------------------------------------------------------------------------------------
 
 
-def open_to_all(_needs: Needs, _rights: Rights, request: Q, _objects: Objects) -> Q:
+def open_to_all[Q: msgspec.Struct](
+    _needs: Needs, _rights: Rights, request: Q, _objects: Objects
+) -> Q:
     """Allow anyone. The token is not resolved, and the handler sees a caller without permissions."""
     return request
 
 
-def by_rows(_needs: Needs, _rights: Rights, request: Q, _objects: Objects) -> Q:
+def by_rows[Q: msgspec.Struct](_needs: Needs, _rights: Rights, request: Q, _objects: Objects) -> Q:
     """Allow any valid caller. The handler checks `context.principal`, for example to filter rows."""
     return request
 
 
-def in_cluster(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def in_cluster[Q: msgspec.Struct](needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
     """Check a cluster-wide capability."""
     require(needs, rights)
     return request
 
 
-def in_namespace(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def in_namespace[Q: msgspec.Struct](
+    needs: Needs, rights: Rights, request: Q, _objects: Objects
+) -> Q:
     """Check the request's namespace."""
     require(needs, rights, namespace_of(request))
     return request
 
 
-def in_listed_namespaces(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def in_listed_namespaces[Q: msgspec.Struct](
+    needs: Needs, rights: Rights, request: Q, _objects: Objects
+) -> Q:
     """Check a list request's namespace. For all namespaces, rows are filtered instead (server/kernel/reads/visibility.py)."""
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES:
@@ -343,7 +347,9 @@ def of_jobs_in_pool(
     return request
 
 
-def with_plugins(needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
+def with_plugins[Q: msgspec.Struct](
+    needs: Needs, rights: Rights, request: Q, objects: Objects
+) -> Q:
     """Check the request's namespace and access to storage plugins."""
     require(("plugin:read",), rights)
     return in_namespace(needs, rights, request, objects)
@@ -364,14 +370,16 @@ def of_written_variable(
     return _on_path(rights, request, request.path, operation)
 
 
-def _on_path(permissions: Rights, request: Q, path: str, operation: str) -> Q:
+def _on_path[Q: msgspec.Struct](permissions: Rights, request: Q, path: str, operation: str) -> Q:
     namespace = namespace_of(request)
     if not permissions.allows_variable(namespace, path, operation):
         raise variable_refusal(operation, namespace, path)
     return request
 
 
-def of_named_job(needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
+def of_named_job[Q: msgspec.Struct](
+    needs: Needs, rights: Rights, request: Q, objects: Objects
+) -> Q:
     """Check the request's namespace, and that the job in its `job_id` or `id` is not a denied run."""
     namespace = namespace_of(request)
     require(needs, rights, namespace)
@@ -379,7 +387,7 @@ def of_named_job(needs: Needs, rights: Rights, request: Q, objects: Objects) -> 
     return request
 
 
-def of_job_runs(needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
+def of_job_runs[Q: msgspec.Struct](needs: Needs, rights: Rights, request: Q, objects: Objects) -> Q:
     """Like `of_named_job`, for calls that start a job's runs or read their output."""
     of_named_job(needs, rights, request, objects)
     namespace = namespace_of(request)

@@ -7,7 +7,9 @@ and a client sends the call to a server.
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+import msgspec
+
+from nomadpy.rpc.method import Method, StreamMethod
 
 
 class Stream(Protocol):
@@ -29,11 +31,15 @@ class Stream(Protocol):
 class Caller(Protocol):
     """Calls any method in rpc/methods/."""
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Return the method's reply struct. Raises NomadError: the server's own, or UnreachableError (definite),
         ConnectionLostError and DeadlineError (indefinite)."""
         ...
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Start a streaming method. Exiting the block closes it on both sides."""
         ...

@@ -32,7 +32,7 @@ from nomadpy.rpc.frames import (
     ping,
     pong,
 )
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.network import ByteStream
 from nomadpy.rpc.streams import Inbox, stream_is_over
 from nomadpy.runtime import logs
@@ -244,7 +244,9 @@ class Connection:
 
     # -- outgoing calls --------------------------------------------------------------------------------------
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Return the method's reply struct.
 
         Raises the peer's NomadError, UnreachableError if the connection was already closed (definite), or
@@ -273,7 +275,9 @@ class Connection:
                 self._post(self._frames.cancel(call_id))
 
     @asynccontextmanager
-    async def open(self, method: StreamMethod[Q], request: Q) -> AsyncIterator[Stream]:
+    async def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AsyncIterator[Stream]:
         """Start a streaming method. Exiting the block closes it on both sides.
 
         Raises UnreachableError immediately if the connection is closed. The peer's errors are raised by the stream.

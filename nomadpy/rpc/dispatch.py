@@ -16,7 +16,7 @@ from nomadpy.pki.roles import Identity
 from nomadpy.rpc.acl_guard import Entrance, Guard
 from nomadpy.rpc.authorization import Needs, token_reader
 from nomadpy.rpc.caller import Caller, Stream
-from nomadpy.rpc.method import ANYONE, AnyMethod, Method, Q, R, StreamMethod
+from nomadpy.rpc.method import ANYONE, AnyMethod, Method, StreamMethod
 from nomadpy.rpc.methods import METHODS
 from nomadpy.rpc.metric_names import FIGURES, REQUESTS
 from nomadpy.rpc.streams import local_pair
@@ -52,8 +52,8 @@ class CallContext(msgspec.Struct, frozen=True, kw_only=True):
     needs: Needs = ()
 
 
-Handler = Callable[[CallContext, Q], Awaitable[R]]
-StreamHandler = Callable[[CallContext, Q, Stream], Awaitable[None]]
+type Handler[Q: msgspec.Struct, R: msgspec.Struct] = Callable[[CallContext, Q], Awaitable[R]]
+type StreamHandler[Q: msgspec.Struct] = Callable[[CallContext, Q, Stream], Awaitable[None]]
 
 
 class Dispatcher:
@@ -71,7 +71,7 @@ class Dispatcher:
         self.guard: Guard | None = None
         """Checks callers' permissions. If None, only the certificate's role is checked."""
 
-    def register(
+    def register[Q: msgspec.Struct, R: msgspec.Struct](
         self,
         method: Method[Q, R],
         handler: Handler[Q, R],
@@ -95,7 +95,9 @@ class Dispatcher:
 
         self._add(method, route(guarded))
 
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+    def register_stream[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], handler: StreamHandler[Q]
+    ) -> None:
         """Register a handler for a streaming method. The stream closes when the handler returns."""
         if method.roles != ANYONE:
             self._add(method, handler)
@@ -163,7 +165,9 @@ class Dispatcher:
 
     # -- calls within this process ---------------------------------------------------------------------------
 
-    async def dispatch_local(self, method: Method[Q, R], request: Q, context: CallContext) -> R:
+    async def dispatch_local[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, context: CallContext
+    ) -> R:
         """Serve an in-process call, passing structs without encoding them. Raises NomadError."""
         self._allowed(method, method.name, context, stream=False)
         _check_request(method, request)
@@ -171,7 +175,7 @@ class Dispatcher:
         return reply
 
     @asynccontextmanager
-    async def open_local(
+    async def open_local[Q: msgspec.Struct](
         self, method: StreamMethod[Q], request: Q, context: CallContext
     ) -> AsyncIterator[Stream]:
         """Start a streaming method in this process; leaving the block cancels its handler."""
@@ -248,7 +252,7 @@ class Dispatcher:
         return reply
 
 
-def decode_request(row: AnyMethod[Q], body: bytes | msgspec.Raw) -> Q:
+def decode_request[Q: msgspec.Struct](row: AnyMethod[Q], body: bytes | msgspec.Raw) -> Q:
     """Decode a request struct. Raises InvalidRequestError with the location of the problem."""
     try:
         request: Q = _decoder(row.request).decode(body)
@@ -257,7 +261,7 @@ def decode_request(row: AnyMethod[Q], body: bytes | msgspec.Raw) -> Q:
     return request
 
 
-def decode_reply(method: Method[Any, R], body: bytes | msgspec.Raw) -> R:
+def decode_reply[R: msgspec.Struct](method: Method[Any, R], body: bytes | msgspec.Raw) -> R:
     """Decode a reply struct. Raises IndefiniteError on failure, because the call did run."""
     try:
         reply: R = _decoder(method.reply).decode(body)

@@ -1,10 +1,12 @@
 """The authorization rules for KV writes and sessions. Pure; see authorization.py."""
 
+import msgspec
+
 from nomadpy.acl.missing_permission import key_refusal
 from nomadpy.acl.permissions import Rights
 from nomadpy.models import calls
 from nomadpy.models.consul.kv import WRITING_VERBS, KVOperation
-from nomadpy.rpc.authorization import Needs, Objects, Q, namespace_of
+from nomadpy.rpc.authorization import Needs, Objects, namespace_of
 
 
 def of_read_keys(
@@ -38,17 +40,21 @@ def of_transaction(
     return request
 
 
-def of_read_sessions(_needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def of_read_sessions[Q: msgspec.Struct](
+    _needs: Needs, rights: Rights, request: Q, _objects: Objects
+) -> Q:
     """Anyone who can read a key in the namespace can read its sessions."""
     return _require_some_key(rights, request, "read")
 
 
-def of_written_session(_needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def of_written_session[Q: msgspec.Struct](
+    _needs: Needs, rights: Rights, request: Q, _objects: Objects
+) -> Q:
     """Anyone who can write a key in the namespace can have sessions there."""
     return _require_some_key(rights, request, "write")
 
 
-def _require_some_key(permissions: Rights, request: Q, capability: str) -> Q:
+def _require_some_key[Q: msgspec.Struct](permissions: Rights, request: Q, capability: str) -> Q:
     if not permissions.allows_some_key(namespace_of(request), capability):
         raise key_refusal(capability, namespace_of(request), "*")
     return request

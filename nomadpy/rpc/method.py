@@ -4,16 +4,13 @@ The methods are constants in rpc/methods/. Their wire names never change, becaus
 upgrade.
 """
 
-from typing import ClassVar, Generic, Literal, TypeVar
+from typing import ClassVar, Literal
 
 import msgspec
 
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import Capability, Rule
-
-Q = TypeVar("Q", bound=msgspec.Struct)
-R = TypeVar("R", bound=msgspec.Struct)
 
 Where = Literal["leader", "read", "any", "node"]
 """Where a method runs.
@@ -29,7 +26,7 @@ AGENTS = frozenset({"client", "server"})
 SERVERS = frozenset({"server"})
 
 
-class AnyMethod(msgspec.Struct, Generic[Q], frozen=True, kw_only=True, eq=False):
+class AnyMethod[Q: msgspec.Struct](msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """The fields shared by calls and streams.
 
     - name: the wire name.
@@ -56,7 +53,9 @@ class AnyMethod(msgspec.Struct, Generic[Q], frozen=True, kw_only=True, eq=False)
     __str__ = __repr__
 
 
-class Method(AnyMethod[Q], Generic[Q, R], frozen=True, kw_only=True, eq=False):
+class Method[Q: msgspec.Struct, R: msgspec.Struct](
+    AnyMethod[Q], frozen=True, kw_only=True, eq=False
+):
     """A method with one reply. `slow` means that the leader waits for a client. `node_wait_s` overrides how long
     servers wait for that client.
 
@@ -71,7 +70,7 @@ class Method(AnyMethod[Q], Generic[Q, R], frozen=True, kw_only=True, eq=False):
     node_wait_s: float = 0.0
 
 
-class StreamMethod(AnyMethod[Q], Generic[Q], frozen=True, kw_only=True, eq=False):
+class StreamMethod[Q: msgspec.Struct](AnyMethod[Q], frozen=True, kw_only=True, eq=False):
     """A method whose request is followed by chunks in both directions; it has no reply."""
 
     stream: ClassVar[bool] = True
@@ -94,7 +93,7 @@ def read(
     )
 
 
-def write(
+def write[Q: msgspec.Struct](
     name: str,
     request: type[Q],
     *needs: Capability,
@@ -115,7 +114,7 @@ def write(
     )
 
 
-def on_node(
+def on_node[Q: msgspec.Struct](
     name: str, request: type[Q], *needs: Capability, authorize: Rule[Q] | None = None
 ) -> Method[Q, Answer]:
     """Define an API method that a client serves."""
@@ -124,7 +123,7 @@ def on_node(
     )
 
 
-def stream_on_node(
+def stream_on_node[Q: msgspec.Struct](
     name: str, request: type[Q], *needs: Capability, authorize: Rule[Q] | None = None
 ) -> StreamMethod[Q]:
     """Define an API stream that a client serves."""

@@ -8,11 +8,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import msgspec
+
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.listener import CALLS
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.network import Network
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.entropy import Entropy
@@ -85,7 +87,7 @@ class Pool:
             raise _copy_error(result)
         return result
 
-    async def call(
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
         self,
         address: str,
         method: Method[Q, R],
@@ -113,7 +115,7 @@ class Pool:
         return await connection.call(method, request, timeout_s=deadline - loop.time())
 
     @asynccontextmanager
-    async def open(
+    async def open[Q: msgspec.Struct](
         self, address: str, method: StreamMethod[Q], request: Q, *, role: str = "server"
     ) -> AsyncIterator[Stream]:
         """Start a streaming method at an address. Raises the errors of Connection.open and `get`."""

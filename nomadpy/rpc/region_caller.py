@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.models.cluster.regions import Forwarded
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.dispatch import decode_reply
-from nomadpy.rpc.method import AnyMethod, Method, Q, R, StreamMethod
+from nomadpy.rpc.method import AnyMethod, Method, StreamMethod
 from nomadpy.rpc.methods import regions
 
 
@@ -20,17 +20,21 @@ class RegionCaller:
         self._region = region
         self._authoritative = authoritative
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """See Caller. Raises DefiniteError when no server of the region can be reached."""
         wrapped = self._wrapped(method, request)
         reply = await self._servers.call(regions.FORWARD, wrapped, timeout_s=timeout_s)
         return decode_reply(method, reply.body)
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """See Caller."""
         return self._servers.open(regions.FORWARD_STREAM, self._wrapped(method, request))
 
-    def _wrapped(self, method: AnyMethod[Q], request: Q) -> Forwarded:
+    def _wrapped[Q: msgspec.Struct](self, method: AnyMethod[Q], request: Q) -> Forwarded:
         return Forwarded(
             region=self._region,
             method=method.name,

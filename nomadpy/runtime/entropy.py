@@ -3,9 +3,7 @@
 import os
 import random
 from collections.abc import MutableSequence, Sequence
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 
 class Entropy(Protocol):
@@ -23,7 +21,7 @@ class Entropy(Protocol):
         """A float in [low, high]."""
         ...
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         """One of `items`, which must not be empty."""
         ...
 
@@ -83,7 +81,7 @@ class SystemEntropy:
         """A float in [low, high]."""
         return self._random.uniform(low, high)
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         """One of `items`."""
         return self._random.choice(items)
 
@@ -110,7 +108,7 @@ class SeededEntropy:
         """A float in [low, high]."""
         return self._random.uniform(low, high)
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         """One of `items`."""
         return self._random.choice(items)
 

@@ -64,7 +64,7 @@ class _Window:
     def add_all(self, values: list[float]) -> None:
         self.count += len(values)
         self.total += sum(values)
-        self.squares += sum(map(operator.mul, values, values))
+        self.squares += sum(map(operator.mul, values, values, strict=False))
         self.lowest = min(self.lowest, *values)
         self.highest = max(self.highest, *values)
 

@@ -6,14 +6,11 @@ Each operation has its own thread, so long waits cannot exhaust a pool. Cancelin
 import contextlib
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from nomadpy.sdk._cancellation import CURRENT, CancelScope
 from nomadpy.sdk._client import BaseClient, Client
 from nomadpy.sdk._errors import CALL_SITE, CallSite, find_call_site
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Worker:
@@ -46,11 +43,11 @@ class _Worker:
             self._executor.submit(self.cleanup.__exit__, *exception)
         self._executor.shutdown(wait=False)
 
-    async def call(self, function: Callable[..., T], *args: object) -> T:
+    async def call[T](self, function: Callable[..., T], *args: object) -> T:
         return await self._loop.run_in_executor(self._executor, function, *args)
 
 
-def _coroutine(
+def _coroutine[**P, T](
     method: Callable[Concatenate[Client, P], T],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
     @functools.wraps(method)
@@ -61,13 +58,11 @@ def _coroutine(
     return call
 
 
-def _iterator(
-    method: Callable[Concatenate[Client, P], Generator[T, None, None]],
-) -> Callable[Concatenate[AsyncClient, P], AsyncGenerator[T, None]]:
+def _iterator[**P, T](
+    method: Callable[Concatenate[Client, P], Generator[T]],
+) -> Callable[Concatenate[AsyncClient, P], AsyncGenerator[T]]:
     @functools.wraps(method)
-    async def iterate(
-        self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncGenerator[T, None]:
+    async def iterate(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T]:
         with _Worker() as worker:
             items = method(self._client, *args, **kwargs)
             worker.cleanup.callback(items.close)
@@ -77,7 +72,7 @@ def _iterator(
     return iterate
 
 
-def _context_manager(
+def _context_manager[**P, T](
     method: Callable[Concatenate[Client, P], contextlib.AbstractContextManager[T]],
 ) -> Callable[Concatenate[AsyncClient, P], contextlib.AbstractAsyncContextManager[T]]:
     @functools.wraps(method)

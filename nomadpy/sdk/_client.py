@@ -229,7 +229,7 @@ class Client(BaseClient):
         max_pending: int = 100,
         check: bool = True,
         timeout: timedelta | None = None,
-    ) -> Generator[Run, None, None]:
+    ) -> Generator[Run]:
         """Start a run for each item as you iterate, and yield the finished runs in the same order.
 
         `timeout` applies to each wait. An error, or closing the iterator, cancels the runs that are still pending.
@@ -249,7 +249,7 @@ class Client(BaseClient):
         """Return a run's current state."""
         return _runs.read(self._transport, _runs.id_of(run))
 
-    def runs(self, job_id: str, *, state: str = "") -> Generator[Run, None, None]:
+    def runs(self, job_id: str, *, state: str = "") -> Generator[Run]:
         """Iterate over a job's runs, newest first, without their instances."""
         return self._transport.pages(list[Run], f"{job_path(job_id)}/runs", state=state)
 
@@ -314,7 +314,7 @@ class Client(BaseClient):
 
     def follow_stdout(
         self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield a task's stdout as it is written, until the run has finished. This includes attempts that fail."""
         return _runs.follow_stdout(self._transport, run, index=index, group=group, task=task)
 
@@ -517,11 +517,11 @@ class Client(BaseClient):
         )
         return [instance for instance in instances if not instance.status]
 
-    def jobs(self, *, prefix: str = "", filter: str = "") -> Generator[JobListStub, None, None]:
+    def jobs(self, *, prefix: str = "", filter: str = "") -> Generator[JobListStub]:
         """Iterate over the jobs."""
         return self._transport.pages(list[JobListStub], "/v1/jobs", prefix=prefix, filter=filter)
 
-    def nodes(self, *, filter: str = "") -> Generator[NodeListStub, None, None]:
+    def nodes(self, *, filter: str = "") -> Generator[NodeListStub]:
         """Iterate over the nodes."""
         return self._transport.pages(list[NodeListStub], "/v1/nodes", filter=filter)
 
@@ -534,14 +534,14 @@ class Client(BaseClient):
         task: str = "",
         alloc_id: str = "",
         grep: str = "",
-    ) -> Generator[LogLine, None, None]:
+    ) -> Generator[LogLine]:
         """Iterate over the output of all of a job's allocations in time order. With `follow`, it never ends."""
         # This rejects a Job, whose repr would put its environment in the URL.
         job_path(job_id)
         query = {"job": job_id, "follow": follow, "task": task, "alloc": alloc_id, "grep": grep}
         return _streams.logs(self._transport, query, since)
 
-    def events(self, *topics: str, index: int = 0) -> Generator[Event, None, None]:
+    def events(self, *topics: str, index: int = 0) -> Generator[Event]:
         """Iterate over events, from `index` or the oldest buffered one. Raises EventsGoneError at a gap."""
         return _streams.events(self._transport, topics, index)
 
@@ -569,7 +569,7 @@ class Client(BaseClient):
 
     # -- variables, KV and locks --
 
-    def variables(self, *, prefix: str = "") -> Generator[VariableMetadata, None, None]:
+    def variables(self, *, prefix: str = "") -> Generator[VariableMetadata]:
         """Iterate over the variables, without their items."""
         return self._transport.pages(list[VariableMetadata], "/v1/vars", prefix=prefix)
 

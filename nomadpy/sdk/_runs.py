@@ -203,7 +203,7 @@ def map_runs(
     max_pending: int,
     check: bool,
     timeout: timedelta | None,
-) -> Generator[Run, None, None]:
+) -> Generator[Run]:
     """See Client.map."""
     if max_pending < 1:
         raise ValidationError("max_pending must be at least 1.")
@@ -283,7 +283,7 @@ def _check_whole(run: Run, stdout_problem: str) -> None:
 
 def follow_stdout(
     transport: Transport, run: Run | str, *, index: int | None, group: str, task: str
-) -> Generator[bytes, None, None]:
+) -> Generator[bytes]:
     """See Client.follow_stdout."""
     run_id = id_of(run)
     return following.follow_stdout(

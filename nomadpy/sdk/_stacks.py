@@ -4,11 +4,12 @@ import contextlib
 from collections.abc import Iterator
 from datetime import timedelta
 
+import msgspec
+
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import passes
 from nomadpy.api_client.progress import Listener, ProgressEvent
-from nomadpy.api_client.views import View
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.replies import JobRegisterResponse
@@ -128,7 +129,9 @@ class _TimedRollout(Rollout):
         self._transport, self._deadline = transport, deadline
         self.failures: list[str] = []
 
-    def watch(self, kind: type[View], job: JobText, part: str) -> Iterator[list[View]]:
+    def watch[View: msgspec.Struct](
+        self, kind: type[View], job: JobText, part: str
+    ) -> Iterator[list[View]]:
         for rows in super().watch(kind, job, part):
             yield rows
             self.pause(job.id)

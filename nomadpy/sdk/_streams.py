@@ -31,9 +31,7 @@ class _EventBatch(Wire, frozen=True, kw_only=True):
     missed_until: int = 0
 
 
-def events(
-    transport: Transport, topics: tuple[str, ...], index: int
-) -> Generator[Event, None, None]:
+def events(transport: Transport, topics: tuple[str, ...], index: int) -> Generator[Event]:
     """See Client.events."""
     path = "/v1/event/stream?" + urlencode([("topic", topic) for topic in topics])
     with closing(transport.lines(path, lambda: {"index": index})) as lines:
@@ -88,7 +86,7 @@ class _LogCursor:
 
 def logs(
     transport: Transport, query: Query, since: datetime | timedelta | None
-) -> Generator[LogLine, None, None]:
+) -> Generator[LogLine]:
     """See Client.logs."""
     if isinstance(since, datetime):
         cursor = _LogCursor(round(since.timestamp() * 1e6) * 1000)

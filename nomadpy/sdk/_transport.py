@@ -5,7 +5,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -24,8 +24,6 @@ from nomadpy.runtime.errors import (
 from nomadpy.sdk._cancellation import Deadline, current_scope
 from nomadpy.sdk._connection import TRANSIENT, Connection
 from nomadpy.sdk._constructors import nanoseconds
-
-T = TypeVar("T")
 
 MAX_RETRY_MINUTES = 5
 """Well below the time for which servers remember a write (fsm/dedup.py)."""
@@ -145,7 +143,7 @@ class Transport:
                 raise connection.failed(response, f"in {method} {path}")
             return response
 
-    def retry(
+    def retry[T](
         self,
         attempt: Callable[[], T],
         *,
@@ -180,7 +178,7 @@ class Transport:
                     raise UnreachableError(error.message, status=error.status) from None
                 raise
 
-    def call(
+    def call[T](
         self, route: Callable[[Connection], T], *, is_write: bool = False, wait_s: float = 0
     ) -> T:
         """Call an idempotent function of the API client, with retries. wait_s: how long it may block."""
@@ -198,7 +196,7 @@ class Transport:
         """Send a GET."""
         return self.retry(lambda: self.send_once("GET", path, query=query))
 
-    def read(self, kind: type[T], path: str, query: Query | None = None) -> T:
+    def read[T](self, kind: type[T], path: str, query: Query | None = None) -> T:
         """Send a GET and decode the response."""
         return decode(self.get(path, query), kind)
 
@@ -222,7 +220,7 @@ class Transport:
             within=within,
         )
 
-    def pages(self, kind: type[list[T]], path: str, **filters: str) -> Generator[T, None, None]:
+    def pages[T](self, kind: type[list[T]], path: str, **filters: str) -> Generator[T]:
         """Yield a list's items, fetching each page when it is needed."""
         query: Query = {name: value or None for name, value in filters.items()}
         while True:
@@ -232,7 +230,7 @@ class Transport:
             if not query["next_token"]:
                 return
 
-    def lines(self, path: str, resume: Callable[[], Query]) -> Generator[bytes, None, None]:
+    def lines(self, path: str, resume: Callable[[], Query]) -> Generator[bytes]:
         """Yield a stream's complete lines. Whenever it ends or breaks, reconnect with the query from `resume`."""
         deadline: Deadline | None = None
         while True:
@@ -254,7 +252,7 @@ class Transport:
                 raise UnreachableError(reason)
 
 
-def decode(response: Response, kind: type[T]) -> T:
+def decode[T](response: Response, kind: type[T]) -> T:
     """Decode a JSON response. An empty one is null."""
     try:
         return msgspec.json.decode(response.body or b"null", type=kind)

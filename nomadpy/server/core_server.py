@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
+import msgspec
+
 from nomadpy.fsm.codec import EntryCodec
 from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.models.access.root_key import RootKey
@@ -20,7 +22,7 @@ from nomadpy.rpc.acl_guard import Guard
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import servers
 from nomadpy.rpc.pool import Pool
 from nomadpy.rpc.revocation_gate import PeerGate
@@ -396,11 +398,15 @@ class CoreServer:
 
     # -- Caller -----------------------------------------------------------------------------------------
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Call any method, as this node."""
         return await self.router.call(method, request, timeout_s=timeout_s)
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Open any stream, as this node."""
         return self.router.open(method, request)
 

@@ -5,7 +5,6 @@ All I/O dependencies are injected, so the daemon and the simulator build the sam
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -37,10 +36,8 @@ from nomadpy.server.kernel.web import Web, no_web
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER
 
-S = TypeVar("S", bound=CoreServer)
 
-
-class BaseServerProcess(Generic[S]):
+class BaseServerProcess[S: CoreServer]:
     """A server and its listener. `open` binds the port; `run` serves until canceled and then closes
     everything.
     """

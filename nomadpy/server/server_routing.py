@@ -1,6 +1,6 @@
 """Route a request to the server that it names."""
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from nomadpy.models.calls import FaultStart, Inspect
 from nomadpy.models.envelope import Answer
@@ -11,10 +11,8 @@ from nomadpy.server.cluster.peers.named_server import address_of
 if TYPE_CHECKING:
     from nomadpy.server.core_server import CoreServer
 
-Q = TypeVar("Q", Inspect, FaultStart)
 
-
-def routed_to_server(
+def routed_to_server[Q: (Inspect, FaultStart)](
     server: CoreServer, method: Method[Q, Answer], handler: Handler[Q, Answer]
 ) -> Handler[Q, Answer]:
     """Return a handler that serves requests for this server and forwards the rest."""

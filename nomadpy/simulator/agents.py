@@ -28,7 +28,7 @@ from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import allocs, nodes
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
@@ -131,7 +131,9 @@ class SimAgent:
                 work.status = "failed"
                 work.healthy = False if work.healthy is None else work.healthy
 
-    async def _call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def _call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         last: NomadError = UnreachableError("no server was asked")
         for address in list(self._servers):
             try:

@@ -3,13 +3,15 @@
 import asyncio
 from collections.abc import Iterator
 
+import msgspec
+
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.calls.variables import VariableApply
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.preview import EXPIRES, preview_name
 from nomadpy.models.stacks.variables import MARKER_PREFIX
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs, variables
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.event_loop.clock_jumps import is_future, steady_s
@@ -159,5 +161,7 @@ class _Run:
         assert process is not None
         return process.store.snapshot()
 
-    async def _call(self, method: Method[Q, R], request: Q) -> R:
+    async def _call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> R:
         return await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)

@@ -29,7 +29,7 @@ from nomadpy.models.nodes.node import (
     NodeResources,
 )
 from nomadpy.raft.config import RaftConfig
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.network import Network
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError, LogFormatError, UnreachableError
@@ -352,7 +352,7 @@ class SimCluster:
         """Return the running servers."""
         return [s for s in self.servers if s.process is not None]
 
-    async def request(
+    async def request[Q: msgspec.Struct, R: msgspec.Struct](
         self, chance: SeededEntropy, method: Method[Q, R], request: Q, *, within_s: float
     ) -> R:
         """Call a random live server. Raises NomadError, TimeoutError."""

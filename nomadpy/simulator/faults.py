@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import AsyncIterator
 
+import msgspec
+
 from nomadpy.fsm.formats import OWN
 from nomadpy.models.calls import NodeDrainWrite, Read, Write
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.caller import Stream
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import nodes, operator
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConflictError, NomadError
@@ -235,7 +237,9 @@ class Faults:
                 return f"{node.name} is drained"
         return ""
 
-    async def _request(self, method: Method[Q, R], request: Q) -> None:
+    async def _request[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> None:
         if not self._cluster.live():
             return
         try:

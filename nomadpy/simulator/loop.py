@@ -10,9 +10,7 @@ import contextvars
 import itertools
 import selectors
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 START_NS = 1_700_000_000_000_000_000
 """The wall clock at virtual second 0."""
@@ -104,7 +102,7 @@ class SimClock:
         return _START_MONOTONIC_S + self._loop.time() * self._rate
 
 
-def run(main: Callable[[], Coroutine[Any, Any, T]], loop: type[VirtualLoop] = VirtualLoop) -> T:
+def run[T](main: Callable[[], Coroutine[Any, Any, T]], loop: type[VirtualLoop] = VirtualLoop) -> T:
     """Run `main()` on a new virtual loop, and cancel any tasks that it leaves running."""
     with asyncio.Runner(loop_factory=loop) as runner:
         return runner.run(main())

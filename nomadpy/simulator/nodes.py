@@ -31,7 +31,7 @@ from nomadpy.models.nodes.node import (
     NodeReservedResources,
     NodeResources,
 )
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import nodes as node_methods
 from nomadpy.rpc.network import Network
 from nomadpy.rpc.pool import Pool
@@ -268,7 +268,9 @@ class SimulatedNodes:
             # TTLs differ by up to a factor of two between nodes.
             ttl_s = min(given_s, default=ttl_s)
 
-    async def _call(self, pool: Pool, method: Method[Q, R], request: Q) -> R:
+    async def _call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, pool: Pool, method: Method[Q, R], request: Q
+    ) -> R:
         last: NomadError = UnreachableError("no server was asked")
         for address in self._servers:
             try:

@@ -9,7 +9,7 @@ import functools
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -19,9 +19,6 @@ from nomadpy.state import run_locator
 from nomadpy.state.engine.table import Rows, TableSpec
 from nomadpy.state.run_locator import Location, Name
 from nomadpy.state.schema import RUN_LOCATOR, RUN_SEGMENTS
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 MAX_SEGMENT_RUNS = 256
 _CACHED_SEGMENTS = 8
@@ -34,7 +31,7 @@ _decode_array = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 class Tables(Protocol):
     """The part of `Reads` that this module needs. That class imports this module."""
 
-    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+    def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table."""
         ...
 

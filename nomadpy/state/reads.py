@@ -5,7 +5,6 @@ Lists are in key order unless the docstring says otherwise; a missing row is Non
 
 import math
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 import msgspec
 
@@ -66,9 +65,6 @@ from nomadpy.state.engine.table import (
 )
 from nomadpy.state.schema import ClusterMetadata
 
-K = TypeVar("K")
-V = TypeVar("V")
-
 DEFAULT_SCHEDULER_CONFIG = SchedulerConfiguration(
     scheduler_algorithm="binpack",
     preemption_config=PreemptionConfig(system_scheduler_enabled=True),
@@ -88,7 +84,7 @@ class Reads:
 
     __slots__ = ()
 
-    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+    def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table."""
         raise NotImplementedError
 

@@ -6,7 +6,6 @@ import os
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -17,8 +16,6 @@ log = logs.get(__name__)
 START_S = 20.0
 _HOME = str(Path(__file__).parents[2])
 
-R = TypeVar("R")
-
 
 class WorkerStartError(Exception):
     """A worker could not be started. The request is not the cause."""
@@ -28,7 +25,7 @@ class WorkerEndedError(Exception):
     """A fresh worker exited while handling the request."""
 
 
-class WorkerPool(Generic[R]):
+class WorkerPool[R]:
     """Up to `processes` workers that run the same module."""
 
     def __init__(

@@ -7,17 +7,15 @@ import resource
 import signal
 import sys
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 
 from nomadpy.runtime import libc
 
-Q = TypeVar("Q")
-R = TypeVar("R")
 
-
-def serve(request: type[Q], answer: Callable[[Q], R], *, max_memory: int, no_memory: R) -> None:
+def serve[Q, R](
+    request: type[Q], answer: Callable[[Q], R], *, max_memory: int, no_memory: R
+) -> None:
     """Serve until stdin closes. max_memory: the bytes allowed on top of current usage. no_memory: the final response if
     they run out.
     """

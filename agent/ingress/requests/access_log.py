@@ -5,7 +5,6 @@ import collections
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -27,8 +26,6 @@ from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.errors import DefiniteError
 from nomadpy.runtime.units import SECOND
-
-T = TypeVar("T")
 
 REPLAY_BYTES = 8 << 20
 """How much of the log a restarted agent reads: about 45,000 requests."""
@@ -107,7 +104,7 @@ class AccessLog:
         matches = await self._query(self._search_queue, lambda: search(paths, request))
         return replace(matches, now_ns=now_ns)
 
-    async def _query(self, queue: asyncio.Lock, read: Callable[[], T]) -> T:
+    async def _query[T](self, queue: asyncio.Lock, read: Callable[[], T]) -> T:
         """Searches have their own queue, so that many of them cannot starve the leader's queries."""
         if not self._is_enabled:
             raise DefiniteError('its client option "ingress.access_log" is false')
@@ -117,7 +114,7 @@ class AccessLog:
         except OSError as error:
             raise DefiniteError(f"failed to read the access log: {without_errno(error)}") from error
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         def locked() -> T:
             with self._lock:
                 return work()

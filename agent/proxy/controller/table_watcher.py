@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import TypeVar
 
 from nomadpy.agent.services.certificates import NodeProof
 from nomadpy.models.calls import NameTable, ProxyTable, ProxyTableRequest
@@ -22,10 +21,8 @@ NAMES_WAIT_S = 60.0
 INSTANCES_PER_S = 2000
 _CALL_TIMEOUT_S = 15.0
 
-Answer = TypeVar("Answer", ProxyTable, NameTable)
 
-
-async def tables(
+async def tables[Answer: (ProxyTable, NameTable)](
     method: Method[ProxyTableRequest, Answer],
     caller: Caller,
     proof: Callable[[], NodeProof],

@@ -13,7 +13,7 @@ import re
 import socket
 import tempfile
 from collections.abc import AsyncIterator, Callable
-from typing import IO, NoReturn, TypeVar
+from typing import IO, NoReturn
 from xml.etree import ElementTree
 
 import aiohttp
@@ -56,7 +56,6 @@ _RETRY_S = 1.0
 _CHUNK_BYTES = 256 << 10
 _PATH = re.compile(r"/[^/]+/(?:(config)|(data|index|keys|locks|snapshots)/([0-9a-f]{64})?)?")
 _LISTING = "application/vnd.x.restic.rest.v2"
-_R = TypeVar("_R", bound=msgspec.Struct)
 
 
 class _RejectedError(Exception):
@@ -125,9 +124,9 @@ class StorageRelay:
             blocks.append((location.url, block if location.is_writable else read_only(block)))
         return blocks
 
-    async def _call(
-        self, method: Method[RepositoryRequest, _R], request: RepositoryRequest, patience_s: float
-    ) -> _R:
+    async def _call[R: msgspec.Struct](
+        self, method: Method[RepositoryRequest, R], request: RepositoryRequest, patience_s: float
+    ) -> R:
         """Retry, so that a backup outlasts an election."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + max(patience_s, _MIN_PATIENCE_S)

@@ -8,7 +8,7 @@ import contextlib
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, NoReturn
 
 from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
@@ -57,7 +57,6 @@ _CAPTURE_POLLS = 100
 CONCURRENCY = 2
 SEARCH_S = 60.0
 SETTINGS_WAIT_S = 20.0
-_T = TypeVar("_T")
 
 
 class BackupTasks:
@@ -400,7 +399,7 @@ def _displaced(earlier: list[VolumeBackup], keep: int, is_consistent: bool) -> l
     return [backup.id for backup in surplus if backup not in spared]
 
 
-async def _finish(function: Callable[[Path], _T], path: Path) -> _T:
+async def _finish[T](function: Callable[[Path], T], path: Path) -> T:
     """Run a function in a thread. If canceled, wait for it, so that the next task has the volume to itself."""
     running = asyncio.get_running_loop().run_in_executor(None, function, path)
     try:

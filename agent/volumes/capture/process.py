@@ -8,7 +8,6 @@ import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -17,7 +16,6 @@ from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.agent.volumes.capture.worker import Report
 from nomadpy.runtime import programs
 
-_T = TypeVar("_T")
 _EXIT_GRACE_S = 2.0
 _MAX_LINE_BYTES = 16 << 20
 
@@ -45,9 +43,9 @@ class Worker:
             raise CopyError(*report.value)
         return report
 
-    async def result(
-        self, kind: type[_T], pause: Callable[[Worker], Awaitable[None]] | None = None
-    ) -> _T:
+    async def result[T](
+        self, kind: type[T], pause: Callable[[Worker], Awaitable[None]] | None = None
+    ) -> T:
         """Return the next result, and let `pause` handle the requests to pause until then."""
         while (report := await self.read()).kind == "pause":
             assert pause is not None

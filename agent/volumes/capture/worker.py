@@ -10,7 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -19,7 +19,6 @@ from nomadpy.agent.volumes.capture.errors import CopyError
 from nomadpy.runtime import libc
 from nomadpy.runtime.clock import SystemClock
 
-_T = TypeVar("_T")
 _INTERRUPTED = "a task started, stopped or resumed during the pause; try again"
 
 
@@ -39,7 +38,7 @@ class Writers(msgspec.Struct, frozen=True):
     obstacle: str = ""
 
 
-def serve(work: Callable[[_T], None], kind: type[_T]) -> None:
+def serve[T](work: Callable[[T], None], kind: type[T]) -> None:
     """Run a worker's main function on the agent's request."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGTERM)
@@ -57,7 +56,7 @@ def serve(work: Callable[[_T], None], kind: type[_T]) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
 
-def read(kind: type[_T]) -> _T:
+def read[T](kind: type[T]) -> T:
     """Read a message without buffering, because the freezer watches the same pipe."""
     with open(0, "rb", buffering=0, closefd=False) as pipe:
         return msgspec.json.decode(pipe.readline(), type=kind)

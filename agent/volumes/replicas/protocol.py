@@ -7,7 +7,7 @@ Batch, rsync's own protocol, Outcome. It ends with Commit. Methods block, and ra
 import contextlib
 import socket
 import zlib
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
@@ -17,7 +17,6 @@ from nomadpy.agent.volumes.replicas.index import Generation
 
 MAX_MESSAGE_BYTES = 128 << 20
 _STALL_S = 3600.0
-_M = TypeVar("_M", bound="Message")
 
 Version = Annotated[str, msgspec.Meta(pattern=manifest.VERSION.pattern)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -119,7 +118,7 @@ class Peer:
         """Send a message."""
         self.write(zlib.compress(msgspec.msgpack.encode(message), 1))
 
-    def receive(self, kind: type[_M]) -> _M:
+    def receive[M: Message](self, kind: type[M]) -> M:
         """Receive a message of this type."""
         try:
             data = zlib.decompressobj().decompress(self.read(), MAX_MESSAGE_BYTES)

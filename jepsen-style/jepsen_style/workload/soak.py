@@ -6,7 +6,7 @@ import sys
 import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 import psutil
@@ -35,8 +35,6 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.persistence import archive
-
-T = TypeVar("T")
 
 REST_S = 4.0
 SAMPLE_S = 5.0
@@ -262,7 +260,7 @@ class Soak(Leaks):
                     samples[host.name] = footprint(host.pid, host.data)
         return samples
 
-    def _poll(
+    def _poll[T](
         self, observe: Callable[[], T], faults: Callable[[T], list[str]], limit_s: float
     ) -> T:
         """Poll until a result has no problems or the timeout expires, and return the last one."""

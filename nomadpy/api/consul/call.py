@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections.abc import Awaitable, Callable
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -17,8 +17,6 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import Answer, QueryOptions, WriteOptions
 from nomadpy.rpc.method import Method
 from nomadpy.runtime.errors import InvalidRequestError, TooLargeError
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 Access = Literal["", "catalog:read", "catalog:write", "kv:read", "kv:write"]
 """What `consul.anonymous_access` must include for a caller without a token. "" is open to everyone."""
@@ -134,7 +132,7 @@ class Call:
         }
 
 
-def decode_struct(raw: Any, kind: type[T]) -> T:
+def decode_struct[T: msgspec.Struct](raw: Any, kind: type[T]) -> T:
     """Convert JSON values by Go's rules: keys are case-insensitive, and null is the default. Raises InvalidRequestError."""
     try:
         return as_struct(decode(raw, kind), kind)

@@ -9,7 +9,7 @@ import socket
 import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar, Self
 
 from nomadpy.api_client.client import Client, Read
 from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
@@ -22,7 +22,6 @@ DEFAULT_TIMEOUT_S = 3600.0
 TTL_S = 15
 _RENEW_S = 3.0
 _POLL_S = 1.0
-_T = TypeVar("_T")
 Row = dict[str, Any]
 
 
@@ -202,7 +201,7 @@ class CommandLock:
         query = {"namespace": self._namespace, operation: True}
         return dict(client.put(self._path, body, query, doing=f"locking {self._subject}"))
 
-    def _retry(self, request: Callable[[], _T]) -> _T:
+    def _retry[T](self, request: Callable[[], T]) -> T:
         return RetryingReader(self._client, self._client.warn).retry(request)
 
     def _connect(self) -> contextlib.closing[Client]:

@@ -3,7 +3,7 @@
 import itertools
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from nomadpy.api_client.client import Client, Query
 from nomadpy.api_client.errors import CliError
@@ -12,7 +12,6 @@ from nomadpy.runtime.clock import SystemClock
 AWAY_S = 60.0
 """How long to keep retrying an unresponsive agent."""
 _PAUSE_S = 1.0
-_T = TypeVar("_T")
 
 
 class RetryingReader:
@@ -29,7 +28,7 @@ class RetryingReader:
         queries = itertools.chain([query], itertools.repeat({**(query or {}), "index": None}))
         return self.retry(lambda: self._client.get_indexed(path, next(queries), doing=doing))
 
-    def retry(self, read: Callable[[], _T]) -> _T:
+    def retry[T](self, read: Callable[[], T]) -> T:
         """Call a function that changes nothing, until the agent responds. Raises like `get_indexed`."""
         since_s: float | None = None
         while True:

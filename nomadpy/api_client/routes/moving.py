@@ -18,7 +18,7 @@ from nomadpy.runtime.printable import one_line
 _SILENCE_S = 120
 _MAX_LINE_BYTES = 64 << 10
 
-Events = Generator[tuple[TransferEvent, bytes], None, None]
+Events = Generator[tuple[TransferEvent, bytes]]
 """Each event with the bytes that follow it. Closing this cancels the transfer."""
 
 

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -13,8 +12,6 @@ from nomadpy.api_client.run_files.uploads import Form, Input, request_fields
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.run import Run, RunRequest
 from nomadpy.models.jobs.run_outputs import RunLog, RunOutput
-
-T = TypeVar("T")
 
 
 class _Canceled(Wire, frozen=True):
@@ -162,7 +159,7 @@ def _key_header(key: str) -> dict[str, str]:
     return {"Idempotency-Key": key}
 
 
-def _decode(client: Client, response: Response, kind: type[T], doing: str) -> T:
+def _decode[T](client: Client, response: Response, kind: type[T], doing: str) -> T:
     if response.status == 405 or (response.status == 404 and not response.body):
         raise ApiError(404, "the agent has no runs API, which needs nomadpy 0.4.0 or later", doing)
     if response.status != 200:

@@ -19,7 +19,7 @@ def follow_stdout(
     index: int | None = None,
     group: str = "",
     task: str = "",
-) -> Generator[bytes, None, None]:
+) -> Generator[bytes]:
     """Yield the output until the run has finished. report: called with each way in which it is not exact."""
     read = partial(read_log, index=index, group=group, task=task, wait_s=WAIT_S)
     log = RunLog(run_id=run_id, has_more=True)

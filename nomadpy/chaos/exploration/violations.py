@@ -6,9 +6,6 @@ a line names a request's ID, a new fragment appears, or a count goes up.
 
 import re
 from collections.abc import Collection, Hashable, Mapping
-from typing import Generic, TypeVar
-
-Owner = TypeVar("Owner", bound=Hashable)
 
 MAX_FRAGMENTS = 10_000
 MIN_CANARIES = 2
@@ -25,7 +22,7 @@ def shape_of(text: str) -> str:
     return " ".join(_VARIABLE_WORD.sub("#", text[:_MAX_TEXT]).split())
 
 
-class Violations(Generic[Owner]):
+class Violations[Owner: Hashable]:
     """Follows one invariant's output."""
 
     def __init__(self) -> None:

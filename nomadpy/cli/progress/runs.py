@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 
@@ -22,8 +22,6 @@ from nomadpy.cli.core.terminal import is_terminal, wants_color
 from nomadpy.models.jobs.run import QUEUED, SUCCEEDED, TIMED_OUT, Run, RunInstance
 from nomadpy.models.jobs.run_files import is_stdout_cut
 from nomadpy.runtime.printable import one_line, size
-
-T = TypeVar("T")
 
 TIMED_OUT_STATUS = 124
 """The exit code of timeout(1)."""
@@ -82,7 +80,7 @@ class RunScreen(Meter):
         if not self._call.wants_data:
             say(text)
 
-    def retry(self, attempt: Callable[[Client], T]) -> T:
+    def retry[T](self, attempt: Callable[[Client], T]) -> T:
         """Repeat an idempotent request through restarts and elections."""
         return self._reader.retry(lambda: attempt(self._call.client))
 

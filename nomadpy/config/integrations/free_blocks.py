@@ -2,7 +2,7 @@
 
 import typing
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -10,15 +10,13 @@ from nomadpy.config.model import Config
 from nomadpy.config.read import read_plain
 from nomadpy.hcl.suggest import did_you_mean
 
-Block = TypeVar("Block", bound=msgspec.Struct)
-
 
 def setting_origin(config: Config, block: str, label: str, name: str = "") -> str:
     """Return where a setting of a `consul` or `vault` block was set, or else where the block is. See Config.origin."""
     return config.origin(f"{block}.{label}.{name.lower()}") or config.origin(f"{block}.{label}")
 
 
-def decode_block(
+def decode_block[Block: msgspec.Struct](
     kind: type[Block], raw: Any, path: str, origin: Callable[[str], str] = lambda _: ""
 ) -> tuple[Block, list[str]]:
     """Return the block with its valid settings, and a message for each invalid one. Messages never contain values.

@@ -9,7 +9,7 @@ import http.client
 import json
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.pki.join_token import JoinText
@@ -21,8 +21,6 @@ CONNECT_S = 10.0
 MAX_ANSWER = 1 << 20
 CLOCK_S = 240.0
 """The maximum clock skew. Certificates are backdated by five minutes."""
-
-T = TypeVar("T")
 
 
 class RefusedError(Exception):
@@ -82,7 +80,7 @@ def ask_admission(
     return _try_servers(join_token, send_join)
 
 
-def _try_servers(join_token: JoinText, send: Callable[[str], T]) -> T:
+def _try_servers[T](join_token: JoinText, send: Callable[[str], T]) -> T:
     """Try the token's servers in order, skipping those that are unreachable."""
     reasons = []
     for address in join_token.servers:

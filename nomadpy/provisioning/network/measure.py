@@ -6,7 +6,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -29,8 +29,6 @@ from nomadpy.provisioning.network.facts import (
 )
 from nomadpy.provisioning.ssh import Session
 from nomadpy.runtime.entropy import SystemEntropy
-
-T = TypeVar("T")
 
 SAMPLE = 8
 """Every new host is measured against this many others, so that the work does not grow with the square of their number."""
@@ -136,7 +134,7 @@ def _probes(peers: Sequence[Peer], sessions: Mapping[Peer, Session]) -> Iterator
                     yield from (_Probe(sender, receiver, ip, port) for ip in receiver.candidates)
 
 
-def _on_each(step: Callable[[T], Any], items: Iterable[T]) -> dict[T, Any]:
+def _on_each[T](step: Callable[[T], Any], items: Iterable[T]) -> dict[T, Any]:
     pool = ThreadPoolExecutor(64)
     try:
         futures = {key: pool.submit(step, key) for key in items}

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import list_nodes, read_node
@@ -125,10 +125,7 @@ def _check(options: RebootOptions, reboot: HostReboot) -> None:
         )
 
 
-RestartOptionsT = TypeVar("RestartOptionsT", bound=RebootOptions)
-
-
-class HostRestart(ClusterOperation[RestartOptionsT]):
+class HostRestart[RestartOptionsT: RebootOptions](ClusterOperation[RestartOptionsT]):
     """An operation that stops a host's agent and tasks for a while. not_done: follows the host's name in errors."""
 
     not_done = "was not rebooted"

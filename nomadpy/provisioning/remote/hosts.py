@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -17,8 +17,6 @@ from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.progress import Progress, Report
 from nomadpy.provisioning.remote.facts import AgentFacts, HostFacts
 from nomadpy.provisioning.ssh import Session, host_source, parse_destination
-
-T = TypeVar("T")
 
 _CONCURRENCY = 8
 
@@ -259,7 +257,7 @@ class Connections(ExitStack):
         return not set(ids).isdisjoint(host.ids)
 
 
-def in_parallel(step: Callable[[Host], T], hosts: Sequence[Host]) -> list[T]:
+def in_parallel[T](step: Callable[[Host], T], hosts: Sequence[Host]) -> list[T]:
     """Run a step on each host and return the results. Raises one CliError with every failure."""
     pool = ThreadPoolExecutor(_CONCURRENCY)
     try:

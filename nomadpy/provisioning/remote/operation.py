@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Generic, TypeVar
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
@@ -29,10 +28,9 @@ class HostOptions:
     takes_lock: bool = True
 
 
-OptionsT = TypeVar("OptionsT", bound=HostOptions)
-
-
-class Operation(ExitStack, Generic[OptionsT]):
+class Operation[OptionsT: HostOptions](
+    ExitStack,
+):
     """Enter it, call `plan`, and pass the result to `apply`. Both raise CliError.
 
     Each step reads what is left to do from the hosts and the cluster, so any machine can repeat an interrupted operation.
@@ -48,7 +46,7 @@ class Operation(ExitStack, Generic[OptionsT]):
         return Client(settings, answer_s=API_TIMEOUT_S, listener=self.progress.listener)
 
 
-class ClusterOperation(Operation[OptionsT]):
+class ClusterOperation[OptionsT: HostOptions](Operation[OptionsT]):
     """An operation on the hosts of a running cluster."""
 
     lock: CommandLock

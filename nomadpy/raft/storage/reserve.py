@@ -12,7 +12,6 @@ import shutil
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from nomadpy.raft.storage.file_operations import AppendFile, RealFiles
 from nomadpy.runtime import libc, logs
@@ -23,7 +22,6 @@ log = logs.get(__name__)
 _SPARE_FILES = 8
 _STEPS = 16
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
-_T = TypeVar("_T")
 
 
 class ReservingFiles(RealFiles):
@@ -62,7 +60,7 @@ class ReservingFiles(RealFiles):
         """See Files."""
         self.retrying(partial(super().rename, source, target))
 
-    def retrying(self, operation: Callable[[], _T]) -> _T:
+    def retrying[T](self, operation: Callable[[], T]) -> T:
         """Run an operation, and release spare files for as long as it lacks space."""
         while True:
             try:

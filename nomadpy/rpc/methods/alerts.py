@@ -1,5 +1,7 @@
 """Alerts.*: the cluster's problems, notification channels and silences."""
 
+import msgspec
+
 from nomadpy.acl.missing_permission import refusal
 from nomadpy.acl.permissions import NOTHING, Rights
 from nomadpy.models import calls
@@ -11,11 +13,11 @@ from nomadpy.models.cluster.alerts import (
     SilenceWrite,
 )
 from nomadpy.models.envelope import ALL_NAMESPACES
-from nomadpy.rpc.authorization import Needs, Objects, Q, namespace_of, require
+from nomadpy.rpc.authorization import Needs, Objects, namespace_of, require
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
 
 
-def _listing(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def _listing[Q: msgspec.Struct](needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
     """The handler filters the rows. A caller without permissions gets an error, because an empty list means that all is well."""
     namespace = namespace_of(request)
     if namespace != ALL_NAMESPACES:
@@ -25,7 +27,7 @@ def _listing(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
     return request
 
 
-def _in_scope(needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
+def _in_scope[Q: msgspec.Struct](needs: Needs, rights: Rights, request: Q, _objects: Objects) -> Q:
     """Cluster-wide channels and silences cover every namespace, so they need a management token."""
     namespace = namespace_of(request)
     if namespace == ALL_NAMESPACES:

@@ -1,9 +1,11 @@
 """CSIVolume.*, CSIPlugin.* and ClientCSI.*: CSI volumes, their snapshots, and storage plugins."""
 
+import msgspec
+
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.authorization import Needs, in_listed_namespaces, with_plugins
-from nomadpy.rpc.method import AGENTS, SERVERS, Method, Q, read, write
+from nomadpy.rpc.method import AGENTS, SERVERS, Method, read, write
 
 PLUGIN_TIMEOUT_S = 120.0
 """The deadline of one call to a plugin, as on Nomad."""
@@ -20,7 +22,7 @@ _LIST: Needs = (
 _WRITE: Needs = ("namespace:csi-write-volume",)
 
 
-def _plugin_write(name: str, request: type[Q]) -> Method[Q, Answer]:
+def _plugin_write[Q: msgspec.Struct](name: str, request: type[Q]) -> Method[Q, Answer]:
     return write(name, request, *_WRITE, slow=True, authorize=with_plugins, node_wait_s=TWO_CALLS_S)
 
 

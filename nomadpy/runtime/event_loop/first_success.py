@@ -2,15 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 
-T = TypeVar("T")
 
-
-async def first_success(
+async def first_success[T](
     attempts: Sequence[Callable[[], Awaitable[T]]],
     *,
     head_start_s: float,

@@ -7,12 +7,9 @@ heartbeats and Raft would wait for all of them. With this limit, they wait for a
 import asyncio
 import collections
 from collections.abc import AsyncIterator, Iterable
-from typing import TypeVar
 
 AT_ONCE = 32
 IN_ONE_STEP = 100
-
-T = TypeVar("T")
 
 
 class Turns:
@@ -46,7 +43,7 @@ class Turns:
             self.grant(self._waiting.popleft())
 
 
-async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+async def in_steps[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield the items, and let other tasks run after every IN_ONE_STEP."""
     for number, item in enumerate(items, 1):
         yield item

@@ -6,9 +6,6 @@ import struct
 import sys
 import weakref
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-_T = TypeVar("_T")
 
 # Multicast groups from linux/rtnetlink.h.
 _RTMGRP_LINK = 0x1
@@ -25,27 +22,27 @@ _ATTRIBUTE = struct.Struct("=HH")
 _TASK_BRIDGES = ("nomadpy0", "docker0")
 
 
-class InterfaceScan(Generic[_T]):
+class InterfaceScan[T]:
     """Runs a blocking function whose result depends only on the interfaces and their addresses. For use by one task.
 
     The result must not depend on the ports of our own and Docker's bridge, which change with every container.
     """
 
-    def __init__(self, scan: Callable[[], _T]) -> None:
+    def __init__(self, scan: Callable[[], T]) -> None:
         self._scan = scan
-        self._cached: tuple[_T] | None = None
+        self._cached: tuple[T] | None = None
         self._events = _subscribe()
         if self._events is not None:
             weakref.finalize(self, self._events.close)
 
-    async def current(self) -> _T:
+    async def current(self) -> T:
         """Return the result, which callers must not modify. Without netlink, every call scans."""
         self._expire()
         if self._cached is None:
             self._cached = (await asyncio.to_thread(self._scan),)
         return self._cached[0]
 
-    def blocking(self) -> _T:
+    def blocking(self) -> T:
         """Like `current`, but scan in the calling thread."""
         self._expire()
         if self._cached is None:

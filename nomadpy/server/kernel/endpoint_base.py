@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -20,8 +20,6 @@ from nomadpy.server.kernel.members import Members
 from nomadpy.server.kernel.reads.query import Queries
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
-
-T = TypeVar("T")
 
 _encode = msgspec.json.Encoder().encode
 
@@ -51,7 +49,7 @@ def evaluations_of(snapshot: Snapshot, proposed: Iterable[Evaluation], index: in
     return [e.id for e in created_at(snapshot.evals_by_age(), index)]
 
 
-def created_at(by_age: Span[T], index: int) -> Span[T]:
+def created_at[T](by_age: Span[T], index: int) -> Span[T]:
     """The rows that the entry at `index` created. by_age: a table in the order of creation."""
     return by_age.between((index, ""), (index + 1, ""))
 
@@ -73,7 +71,7 @@ def written(value: Any, index: int = 0) -> Answer:
     return Answer(body=_encode(value), index=index)
 
 
-async def appears(
+async def appears[T](
     core: Core, table: str, look: Callable[[Snapshot], T | None], *, timeout_s: float
 ) -> T:
     """Wait for a row that a new cluster's first leader writes, and return what `look` finds. Raises TimeoutError."""

@@ -19,7 +19,7 @@ from nomadpy.pki.roles import Identity
 from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext, Dispatcher, Handler, StreamHandler
-from nomadpy.rpc.method import Method, Q, R, StreamMethod
+from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import METHODS, client, servers
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime import logs
@@ -57,11 +57,13 @@ KEPT_BYTES = 1 << 20
 class NodeLink(Protocol):
     """A way to call one client, either over its connection or in this process."""
 
-    async def call(
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
     ) -> R: ...
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]: ...
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]: ...
 
 
 class ConnectedNodes:
@@ -132,7 +134,7 @@ class Router:
                 elif isinstance(method, Method):
                     dispatcher.register(method, self._call_to_node(method))
 
-    def surround(
+    def surround[Q: msgspec.Struct, R: msgspec.Struct](
         self, method: Method[Q, R], around: Callable[[Handler[Q, R], CallContext, Q], Awaitable[R]]
     ) -> None:
         """Wrap a method's handler, which may be registered earlier or later, with `around`."""
@@ -141,11 +143,15 @@ class Router:
             self._dispatcher.unregister(method)
             self.register(method, self._handlers[method])
 
-    def screen(self, method: Method[Q, R], check: Callable[[Identity, Q], None]) -> None:
+    def screen[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], check: Callable[[Identity, Q], None]
+    ) -> None:
         """Have `check` raise for a call to the leader before it is forwarded, after which its certificate is unknown."""
         self._screens[method] = check
 
-    def register(self, method: Method[Q, R], handler: Handler[Q, R]) -> None:
+    def register[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], handler: Handler[Q, R]
+    ) -> None:
         """Serve a method that runs on servers."""
         self._handlers[method] = handler
         if method in self._wrappers:
@@ -157,13 +163,17 @@ class Router:
         else:
             self._dispatcher.register(method, handler)
 
-    def register_stream(self, method: StreamMethod[Q], handler: StreamHandler[Q]) -> None:
+    def register_stream[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], handler: StreamHandler[Q]
+    ) -> None:
         """Serve a streaming method on whichever server receives the call."""
         self._dispatcher.register_stream(method, handler)
 
     # -- Caller ---------------------------------------------------------------------------------------
 
-    async def call(self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
+    ) -> R:
         """Call with this server's identity. Raises DeadlineError after `timeout_s`."""
         if timeout_s is None:
             return await self._dispatcher.dispatch_local(method, request, self._local_context)
@@ -175,11 +185,13 @@ class Router:
                 raise
             raise DeadlineError(f"{method} timed out after {timeout_s:g} seconds") from cause
 
-    def open(self, method: StreamMethod[Q], request: Q) -> AbstractAsyncContextManager[Stream]:
+    def open[Q: msgspec.Struct](
+        self, method: StreamMethod[Q], request: Q
+    ) -> AbstractAsyncContextManager[Stream]:
         """Open a stream as this server itself."""
         return self._dispatcher.open_local(method, request, self._local_context)
 
-    async def call_node(
+    async def call_node[Q: msgspec.Struct, R: msgspec.Struct](
         self, node_id: str, method: Method[Q, R], request: Q, *, timeout_s: float
     ) -> R:
         """Call a client as this server, without a token. Raises NotFoundError if there is no path to it.
@@ -207,7 +219,7 @@ class Router:
             raise _NotConnectedError(_no_path(request.node_id))
         return await link.call(method, request.read, timeout_s=CALL_TIMEOUT_S)
 
-    async def call_leader(
+    async def call_leader[Q: msgspec.Struct, R: msgspec.Struct](
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
     ) -> R:
         """Call the leader once. Raises NoLeaderError if none is known.
@@ -239,14 +251,14 @@ class Router:
         finally:
             timers[0].cancel()
 
-    async def call_at(
+    async def call_at[Q: msgspec.Struct, R: msgspec.Struct](
         self, address: str, method: Method[Q, R], request: Q, *, timeout_s: float = CALL_TIMEOUT_S
     ) -> R:
         """Call another server. Raises UnreachableError."""
         return await self._pool.call(address, method, request, timeout_s=timeout_s)
 
     @asynccontextmanager
-    async def open_at(
+    async def open_at[Q: msgspec.Struct](
         self, address: str, method: StreamMethod[Q], request: Q
     ) -> AsyncIterator[Stream]:
         """Open a stream on another server. Raises UnreachableError."""
@@ -256,7 +268,9 @@ class Router:
 
     # -- the leader -------------------------------------------------------------------------------------
 
-    def _on_leader(self, method: Method[Q, R], handler: Handler[Q, R]) -> Handler[Q, R]:
+    def _on_leader[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], handler: Handler[Q, R]
+    ) -> Handler[Q, R]:
         response_timeout_s = CALL_TIMEOUT_S + (
             (method.node_wait_s or NODE_TIMEOUT_S) if method.slow else 0.0
         )
@@ -299,7 +313,7 @@ class Router:
 
         return routed
 
-    def _with_request_id(self, request: Q) -> Q:
+    def _with_request_id[Q: msgspec.Struct](self, request: Q) -> Q:
         options = getattr(request, "options", None)
         if not isinstance(options, WriteOptions) or options.request_id:
             return request
@@ -342,7 +356,9 @@ class Router:
         except NomadError as error:
             log.debug("not caught up with the leader", error=error.message)
 
-    def _call_to_node(self, method: Method[Q, R]) -> Handler[Q, R]:
+    def _call_to_node[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R]
+    ) -> Handler[Q, R]:
         timeout_s = method.node_wait_s or NODE_TIMEOUT_S
 
         async def routed(context: CallContext, request: Q) -> R:
@@ -361,7 +377,7 @@ class Router:
 
         return routed
 
-    def _stream_to_node(self, method: StreamMethod[Q]) -> StreamHandler[Q]:
+    def _stream_to_node[Q: msgspec.Struct](self, method: StreamMethod[Q]) -> StreamHandler[Q]:
         async def routed(context: CallContext, request: Q, stream: Stream) -> None:
             node_id = await self._node_of(request)
             splice = Splice(stream)

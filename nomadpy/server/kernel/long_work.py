@@ -7,7 +7,7 @@ most AT_ONCE run and MAX_WAITING are queued; further requests are rejected.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from nomadpy.runtime.errors import DefiniteError
 
@@ -17,8 +17,6 @@ RunBlocking = Callable[..., Awaitable[Any]]
 AT_ONCE = 2
 """Two, so that a short plan does not wait for a long simulation."""
 MAX_WAITING = 32
-
-T = TypeVar("T")
 
 
 class LongWork:
@@ -37,7 +35,7 @@ class LongWork:
             for number in range(AT_ONCE):
                 tasks.create_task(self._serve(), name=f"long-work-{number}")
 
-    async def do(self, work: Callable[[], T]) -> T:
+    async def do[T](self, work: Callable[[], T]) -> T:
         """Run `work` and return its result, or raise its exception.
 
         `work` must read only immutable values. Canceling the caller dequeues it, but work that

@@ -21,7 +21,7 @@ from nomadpy.models.calls import ServerAddress, ServerHello, ServerHelloReply, S
 from nomadpy.models.cluster.cluster_status import BackupStatus, CertificateExpiry
 from nomadpy.models.cluster.hosts import LeaderGap
 from nomadpy.models.cluster.machines import are_different
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
@@ -45,7 +45,7 @@ GOODBYE = "left"
 class Outgoing(Protocol):
     """The subset of rpc.pool.Pool that Members uses."""
 
-    async def call(
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
         self, address: str, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
     ) -> R: ...
 

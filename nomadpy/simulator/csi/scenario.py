@@ -9,10 +9,12 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.volume import CSIVolume, CSIVolumeCapability
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import csi, jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -204,14 +206,18 @@ class _Scenario:
                         host.held_off = False
                         host.start()
 
-    async def _request(self, method: Method[Q, R], request: Q) -> bool:
+    async def _request[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> bool:
         with contextlib.suppress(NomadError, TimeoutError):
             await self._cluster.request(self._rng, method, request, within_s=CALL_TIMEOUT_S)
             self._verdict.acknowledged += 1
             return True
         return False
 
-    async def _call_with_retries(self, method: Method[Q, R], request: Q) -> None:
+    async def _call_with_retries[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> None:
         for _ in range(round(FORM_S)):
             if await self._request(method, request):
                 return

@@ -9,7 +9,7 @@ import errno
 import inspect
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -20,8 +20,6 @@ from nomadpy.runtime.entropy import Entropy
 WRITE_S = (0.0005, 0.008)
 _NEED_SPACE = ("put_", "delete_", "build", "write", "adopt")
 """The name prefixes of the methods that fail on a full disk."""
-
-T = TypeVar("T")
 
 
 class ProcessStorage:
@@ -49,7 +47,7 @@ class ProcessStorage:
                 work.close()
         self._in_flight.clear()
 
-    async def do(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def do[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run an operation in order. If the caller is canceled, it still completes, as it would in the real client's thread."""
         if self._dead:
             raise asyncio.CancelledError
@@ -143,7 +141,7 @@ def _full_directory() -> Exception:
     return DirectoryError("no space left on device")
 
 
-def _run(work: Coroutine[Any, Any, T]) -> T:
+def _run[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends."""
     try:
         work.send(None)

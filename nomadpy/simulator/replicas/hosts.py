@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from nomadpy.models import calls
@@ -24,7 +25,7 @@ from nomadpy.models.nodes.host_volume import PLUGIN_ATTRIBUTE
 from nomadpy.models.nodes.node import HostVolumeInfo, Node
 from nomadpy.models.nodes.volume_replica import HELD_ATTRIBUTE, RSYNC_ATTRIBUTE, ReplicaGeneration
 from nomadpy.rpc.dispatch import Dispatcher, Handler
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import DefiniteError
@@ -75,7 +76,9 @@ class Disks:
 class _Overriding(Dispatcher):
     """Keeps the first handler of each method."""
 
-    def register(self, method: Method[Q, R], handler: Handler[Q, R], **options: Any) -> None:
+    def register[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], handler: Handler[Q, R], **options: Any
+    ) -> None:
         if method not in self._handlers:
             super().register(method, handler, **options)
 

@@ -9,10 +9,12 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
+import msgspec
+
 from nomadpy.models import calls
 from nomadpy.models.nodes.host_volume import FILE_SYSTEM, WRITER, HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.volume_replica import MIN_INTERVAL, ReplicationPolicy
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import host_volumes, jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -120,7 +122,9 @@ class ReplicatedDatabase:
         verdict.faults = faults.done + ["failover"] * self.losses
         return verdict
 
-    async def call(self, method: Method[Q, R], request: Q) -> R:
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> R:
         """Send a user's request."""
         return await self.cluster.request(self._rng, method, request, within_s=30.0)
 

@@ -25,7 +25,7 @@ from nomadpy.models.frameworks.framework_api import (
     TaskKill,
 )
 from nomadpy.rpc.caller import Stream
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import frameworks
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import DefiniteError, NomadError
@@ -144,7 +144,7 @@ class SimFramework:
             frameworks.ACKNOWLEDGE, framework_calls.AcknowledgeCall(id=self.id, body=body)
         )
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> Answer:
+    async def _call[Q: msgspec.Struct](self, method: Method[Q, Answer], request: Q) -> Answer:
         return await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
 

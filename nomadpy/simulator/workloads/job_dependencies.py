@@ -18,7 +18,7 @@ from nomadpy.models.calls import JobDispatch, JobWrite
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer, WriteOptions
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -202,7 +202,7 @@ class GraphUser:
     def _options(self) -> WriteOptions:
         return WriteOptions(request_id=self._entropy.uuid())
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> bool:
+    async def _call[Q: msgspec.Struct](self, method: Method[Q, Answer], request: Q) -> bool:
         try:
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except (TimeoutError, NomadError) as error:

@@ -10,7 +10,7 @@ import msgspec
 
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer, WriteOptions
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import IndefiniteError, NomadError
@@ -115,7 +115,9 @@ class User:
     def _options(self) -> WriteOptions:
         return WriteOptions(namespace=self.promise.namespace, request_id=self._entropy.uuid())
 
-    async def _write(self, method: Method[Q, Answer], request: Q, at: list[At]) -> None:
+    async def _write[Q: msgspec.Struct](
+        self, method: Method[Q, Answer], request: Q, at: list[At]
+    ) -> None:
         live = self._cluster.live()
         if not live:
             return

@@ -16,7 +16,7 @@ import msgspec
 from nomadpy.models import calls
 from nomadpy.models.consul.kv import KVOperation, KVPair, StoredEntry, Verb
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import keyring, kv
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError, NomadError
@@ -140,7 +140,9 @@ class KVWorkload:
     def _options(self) -> WriteOptions:
         return WriteOptions(request_id=self._entropy.uuid())
 
-    async def _call(self, method: Method[Q, R], request: Q) -> R:
+    async def _call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> R:
         return await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
 
     # -- invariants of the log ------------------------------------------------------------------------

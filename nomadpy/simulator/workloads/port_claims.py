@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 from typing import Any
 
+import msgspec
+
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.nodes.host_ports import host_names, proxy_ports, static_ports
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -53,7 +55,7 @@ class ClaimUsers:
     def _options(self) -> WriteOptions:
         return WriteOptions(request_id=self._entropy.uuid())
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> None:
+    async def _call[Q: msgspec.Struct](self, method: Method[Q, Answer], request: Q) -> None:
         # Most are rejected. The invariant checks what was stored.
         with contextlib.suppress(TimeoutError, NomadError):
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)

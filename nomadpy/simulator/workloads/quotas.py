@@ -2,6 +2,8 @@
 
 import asyncio
 
+import msgspec
+
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import NamespaceWrite, QuotaWrite
@@ -9,7 +11,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.limits import limits
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import namespaces, quotas
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -66,7 +68,7 @@ class QuotaUser:
         quota = QuotaSpec(name=QUOTA, limits=[limit])
         return await self._call(quotas.UPSERT, QuotaWrite(quota=quota))
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> bool:
+    async def _call[Q: msgspec.Struct](self, method: Method[Q, Answer], request: Q) -> bool:
         try:
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except TimeoutError, NomadError:

@@ -8,6 +8,8 @@ import asyncio
 import contextlib
 from typing import Any
 
+import msgspec
+
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import JobScale, JobWrite
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
@@ -15,7 +17,7 @@ from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.calls import ReleaseSubmit
 from nomadpy.models.stacks.history import DEPLOYED, FAILED
 from nomadpy.models.stacks.release import ReleaseOrigin, StackRelease
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.rpc.methods import releases as methods
 from nomadpy.runtime.entropy import SeededEntropy
@@ -183,7 +185,7 @@ class ReleaseWorkload:
         )
         return await self._call(methods.SUBMIT, request)
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> bool:
+    async def _call[Q: msgspec.Struct](self, method: Method[Q, Answer], request: Q) -> bool:
         with contextlib.suppress(TimeoutError, NomadError):
             await self._cluster.request(self._entropy, method, request, within_s=_CALL_TIMEOUT_S)
             return True

@@ -15,7 +15,7 @@ from nomadpy.models.calls import JobWrite, Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
 from nomadpy.models.jobs.run import CANCELED, FAILED, SUCCEEDED, Run, RunRequest
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs, runs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -106,7 +106,9 @@ class RunWorkload:
         self._acknowledged.append(msgspec.json.decode(answer.body, type=Run))
         return True
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> Answer | None:
+    async def _call[Q: msgspec.Struct](
+        self, method: Method[Q, Answer], request: Q
+    ) -> Answer | None:
         try:
             return await self._cluster.request(
                 self._entropy, method, request, within_s=CALL_TIMEOUT_S

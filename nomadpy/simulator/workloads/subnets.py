@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 
+import msgspec
 from msgspec.structs import replace
 
 from nomadpy.agent.overlay.peers import PeerTable
@@ -10,7 +11,7 @@ from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
 from nomadpy.models.nodes.node import Node
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import nodes, overlay
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -97,7 +98,9 @@ class SubnetUsers:
     def _options(self) -> WriteOptions:
         return WriteOptions(request_id=self._entropy.uuid())
 
-    async def _call(self, method: Method[Q, R], request: Q) -> R | None:
+    async def _call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> R | None:
         with contextlib.suppress(TimeoutError, NomadError):
             return await self._cluster.request(
                 self._entropy, method, request, within_s=CALL_TIMEOUT_S

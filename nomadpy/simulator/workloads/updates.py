@@ -7,12 +7,14 @@ resumes or fails a deployment.
 import asyncio
 from typing import Any
 
+import msgspec
+
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.calls import DeploymentHealthWrite, DeploymentPromoteWrite, Write
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import deployments
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -132,7 +134,9 @@ class UpdateUser(User):
             return None
         return snapshot, latest
 
-    async def _try_call(self, method: Method[Q, R], request: Q) -> None:
+    async def _try_call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q
+    ) -> None:
         try:
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)
         except NomadError, TimeoutError:

@@ -4,9 +4,11 @@ import asyncio
 import contextlib
 from typing import Any
 
+import msgspec
+
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.envelope import Answer, WriteOptions
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import NomadError
@@ -71,6 +73,6 @@ class VirtualAddressUsers:
     def _options(self) -> WriteOptions:
         return WriteOptions(request_id=self._entropy.uuid())
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> None:
+    async def _call[Q: msgspec.Struct](self, method: Method[Q, Answer], request: Q) -> None:
         with contextlib.suppress(TimeoutError, NomadError):
             await self._cluster.request(self._entropy, method, request, within_s=CALL_TIMEOUT_S)

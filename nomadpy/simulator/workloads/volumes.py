@@ -18,7 +18,7 @@ from nomadpy.models.nodes.host_volume import (
     HostVolumeCapability,
     HostVolumeWritten,
 )
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import DefiniteError, NomadError
@@ -118,7 +118,9 @@ class VolumeUser:
     async def _delete(self, volume_id: str) -> Answer | NomadError | None:
         return await self._call(host_volumes.DELETE, Write(id=volume_id, options=WriteOptions()))
 
-    async def _call(self, method: Method[Q, Answer], request: Q) -> Answer | NomadError | None:
+    async def _call[Q: msgspec.Struct](
+        self, method: Method[Q, Answer], request: Q
+    ) -> Answer | NomadError | None:
         """Return the response, the error, or None if there was neither."""
         if not self._cluster.live():
             return None

@@ -13,7 +13,7 @@ from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.monitoring.placement import waits
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
 from nomadpy.api_client.routes.jobs import read_health
-from nomadpy.api_client.views import View, views
+from nomadpy.api_client.views import views
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
@@ -53,7 +53,9 @@ class RolloutMonitor(ABC):
     def monitor(self, evaluation: Evaluation, response: JobRegisterResponse, /) -> int | None:
         """Follow an evaluation and its deployment. Returns 0, 1 or NOT_PLACED, or None if it placed tasks without one."""
 
-    def watch(self, kind: type[View], job: JobText, part: str) -> Iterator[list[View]]:
+    def watch[View: msgspec.Struct](
+        self, kind: type[View], job: JobText, part: str
+    ) -> Iterator[list[View]]:
         """See `watch_job`. A front end can override this to limit the wait."""
         return watch_job(self.client, kind, job, part)
 
@@ -65,7 +67,7 @@ class RolloutMonitor(ABC):
         self.client.report(describe_job(job, health))
 
 
-def watch_job(
+def watch_job[View: msgspec.Struct](
     client: Client, kind: type[View], job: Job | JobText | JobListStub, part: str
 ) -> Iterator[list[View]]:
     """Yield a job's evaluations or allocations at least once a second."""

@@ -8,7 +8,7 @@ import ssl
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import SplitResult, quote, urlsplit
 
 from nomadpy.models.network.certificates import PLACEHOLDER_NAME
@@ -21,8 +21,6 @@ _RESPONSE_TIMEOUT_S = 5.0
 _GREETING_WAIT_S = 0.3
 _PORT_RESPONSE_S = 2.0
 _SERVER_ERROR = re.compile(rb"HTTP/1\.[01] 5(?!01)")
-
-T = TypeVar("T")
 
 
 class Probe(NamedTuple):
@@ -39,7 +37,7 @@ class Probe(NamedTuple):
 _NOT_ISSUED = Probe("The node has no certificate for this name yet.")
 
 
-def in_background(work: Callable[[], T]) -> Future[T]:
+def in_background[T](work: Callable[[], T]) -> Future[T]:
     """Run blocking work on a thread that, unlike an executor's, does not delay the program's exit."""
     future: Future[T] = Future()
 

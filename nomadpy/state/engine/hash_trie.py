@@ -8,11 +8,7 @@ twenty times slower. Here the leaves are ordinary dicts, so lookups, copies and 
 import itertools
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from typing import Any, Generic, TypeVar, overload
-
-K = TypeVar("K")
-V = TypeVar("V")
-D = TypeVar("D")
+from typing import Any, overload
 
 _BITS = 5
 _MASK = (1 << _BITS) - 1
@@ -25,7 +21,7 @@ _Node = Any
 _EMPTY_BRANCH: _Node = [{}] * (_MASK + 1)
 
 
-class _Lookups(Generic[K, V]):
+class _Lookups[K, V]:
     """The reads that maps and mutations share."""
 
     __slots__ = ("_root", "_size")
@@ -37,7 +33,7 @@ class _Lookups(Generic[K, V]):
     def get(self, key: K) -> V | None: ...
 
     @overload
-    def get(self, key: K, default: D) -> V | D: ...
+    def get[D](self, key: K, default: D) -> V | D: ...
 
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value for `key`, or `default`."""
@@ -60,7 +56,7 @@ class _Lookups(Generic[K, V]):
         return self._size
 
 
-class Map(_Lookups[K, V]):
+class Map[K, V](_Lookups[K, V]):
     """An immutable mapping. Versions derived from it share every leaf they do not change."""
 
     __slots__ = ()
@@ -109,7 +105,7 @@ class Map(_Lookups[K, V]):
         return result
 
 
-class MapMutation(_Lookups[K, V]):
+class MapMutation[K, V](_Lookups[K, V]):
     """A batch of changes. Each node is copied the first time the batch writes to it."""
 
     __slots__ = ("_copies",)

@@ -1,7 +1,7 @@
 """Reuse the results of a pure function of the state for as long as the rows that it read are unchanged."""
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import Rows, TableSpec
@@ -9,10 +9,6 @@ from nomadpy.state.reads import Reads
 
 MAX_ENTRIES = 10_000
 """An entry takes about 1 kB, so larger sets are not remembered."""
-
-A = TypeVar("A")
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class _Inputs:
@@ -60,7 +56,7 @@ class _RecordedReads(Reads):
     def __init__(self, snapshot: Snapshot, inputs: _Inputs) -> None:
         self._snapshot, self._inputs = snapshot, inputs
 
-    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+    def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         return cast("Rows[K, V]", _RecordedRows(spec.name, self._snapshot.rows(spec), self._inputs))
 
     def table_index(self, *tables: str) -> int:
@@ -74,7 +70,7 @@ class _Entry(NamedTuple):
     result: Any
 
 
-class Memo(Generic[A, V]):
+class Memo[A, V]:
     """Remembers the results of the latest `map`. They are shared, so they must be neither lazy nor modified."""
 
     def __init__(self, function: Callable[[Reads, A], V]) -> None:
@@ -98,7 +94,7 @@ class Memo(Generic[A, V]):
         return [entry.result for entry in entries.values()]
 
 
-class SingleMemo(Generic[V]):
+class SingleMemo[V]:
     """A Memo for a function without an argument."""
 
     def __init__(self, function: Callable[[Reads], V]) -> None:

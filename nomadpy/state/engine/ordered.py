@@ -7,12 +7,9 @@ whole table.
 
 import bisect
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
-
-P = TypeVar("P")
-V_co = TypeVar("V_co", covariant=True)
 
 CHUNK = 512
 MAX_NOTED = 96
@@ -31,7 +28,7 @@ class _PendingChunk(msgspec.Struct, frozen=True, gc=False):
 _Chunk = list[Any] | _PendingChunk
 
 
-class SortedKeys(Generic[P]):
+class SortedKeys[P]:
     """An immutable sorted set of keys. `changed` returns the next version."""
 
     __slots__ = ("_chunks", "_first_keys", "_length")
@@ -151,14 +148,14 @@ def _merged(keys: list[Any], changes: list[tuple[Any, bool]]) -> list[Any]:
     return merged
 
 
-def _cut(keys: list[P]) -> list[list[P]]:
+def _cut[P](keys: list[P]) -> list[list[P]]:
     """Split a sorted list into chunks. A slightly oversized list stays whole, so that chunks do not split on every write."""
     if len(keys) <= 2 * CHUNK:
         return [keys] if keys else []
     return [keys[at : at + CHUNK] for at in range(0, len(keys), CHUNK)]
 
 
-class Span(Generic[V_co]):
+class Span[V]:
     """A range of a table's rows, in order. Rows are fetched lazily during iteration."""
 
     __slots__ = ("_high", "_keep", "_low", "_row", "_sort_keys")
@@ -166,7 +163,7 @@ class Span(Generic[V_co]):
     def __init__(
         self,
         places: SortedKeys[Any],
-        row: Callable[[Any], V_co],
+        row: Callable[[Any], V],
         *,
         low: Any = None,
         high: Any = None,
@@ -179,20 +176,20 @@ class Span(Generic[V_co]):
         self._high = high
         self._keep = keep
 
-    def __iter__(self) -> Iterator[V_co]:
+    def __iter__(self) -> Iterator[V]:
         return self.rows()
 
-    def where(self, keep: Callable[[Any], bool]) -> Span[V_co]:
+    def where(self, keep: Callable[[Any], bool]) -> Span[V]:
         """Only the rows for which `keep` is true."""
         before = self._keep
         combined = keep if before is None else lambda row: before(row) and keep(row)
         return Span(self._sort_keys, self._row, low=self._low, high=self._high, keep=combined)
 
-    def unfiltered(self) -> tuple[Span[V_co], Callable[[Any], bool] | None]:
+    def unfiltered(self) -> tuple[Span[V], Callable[[Any], bool] | None]:
         """Return the unfiltered range and its predicate, for readers that need to yield while skipping rows."""
         return Span(self._sort_keys, self._row, low=self._low, high=self._high), self._keep
 
-    def between(self, low: Any, high: Any) -> Span[V_co]:
+    def between(self, low: Any, high: Any) -> Span[V]:
         """Only the rows with low <= sort key < high."""
         return Span(self._sort_keys, self._row, low=low, high=high, keep=self._keep)
 
@@ -200,7 +197,7 @@ class Span(Generic[V_co]):
         """Return the table's lowest sort key, as a sample of the key type, or None if the table is empty."""
         return next(iter(self._sort_keys), None)
 
-    def rows(self, start: Any = None, *, falling: bool = False) -> Iterator[V_co]:
+    def rows(self, start: Any = None, *, falling: bool = False) -> Iterator[V]:
         """Iterate from the sort key `start`, inclusive, in ascending or descending order."""
         sort_keys = self._falling(start) if falling else self._rising(start)
         rows = map(self._row, sort_keys)

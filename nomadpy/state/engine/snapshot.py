@@ -1,12 +1,9 @@
 """The state at one index, as an immutable value."""
 
-from typing import Any, TypeVar
+from typing import Any
 
 from nomadpy.state.engine.table import Rows, Table, TableSpec, select
 from nomadpy.state.reads import Reads
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class Snapshot(Reads):
@@ -36,11 +33,11 @@ class Snapshot(Reads):
         """The index of each table. Callers must not modify it."""
         return self._table_indexes
 
-    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+    def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table."""
         return self._tables[spec.name]
 
-    def live(self, spec: TableSpec[K, V]) -> list[V]:
+    def live[K, V](self, spec: TableSpec[K, V]) -> list[V]:
         """Return the non-terminal evaluations, deployments or allocations, by job, without reading the rest."""
         table = self._tables[spec.name]
         jobs = sorted(table.index_keys("live_job"))

@@ -11,16 +11,12 @@ write, and every transaction would pay that for each index. Sorting all keys cos
 import itertools
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from nomadpy.state.engine.hash_trie import Map, MapMutation
 from nomadpy.state.engine.ordered import SortedKeys, Span
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
 
 IndexKey = Hashable
 IndexOf = Callable[[Any], IndexKey | None]
@@ -57,7 +53,7 @@ class SumSpec(NamedTuple):
     """The group and the amounts of a row that is counted."""
 
 
-class TableSpec(Generic[K, V]):
+class TableSpec[K: Hashable, V]:
     """A table's name, types, indexes and sums.
 
     msgspec decodes rows and keys as `row_type` and `key_type`. `first_index` is the table's index before its first write.
@@ -97,10 +93,10 @@ class TableSpec(Generic[K, V]):
         self.first_index = first_index
 
 
-class Rows(Protocol[K, V_co]):
+class Rows[K: Hashable, V](Protocol):
     """The read interface of a table, either committed or within a transaction."""
 
-    def get(self, key: K) -> V_co | None:
+    def get(self, key: K) -> V | None:
         """Return the row, or None."""
         ...
 
@@ -127,28 +123,28 @@ class Rows(Protocol[K, V_co]):
         ...
 
 
-def values(rows: Rows[K, V]) -> Span[V]:
+def values[K: Hashable, V](rows: Rows[K, V]) -> Span[V]:
     """All rows in key order."""
     return Span(rows.keys(), rows.get)  # type: ignore[arg-type]
 
 
-def select(rows: Rows[K, V], index: str, index_key: IndexKey) -> list[V]:
+def select[K: Hashable, V](rows: Rows[K, V], index: str, index_key: IndexKey) -> list[V]:
     """The rows under one index key, in key order."""
     return list(map(rows.get, rows.members(index, index_key)))  # type: ignore[arg-type]
 
 
-def selected(rows: Rows[K, V], index: str, index_key: IndexKey) -> Span[V]:
+def selected[K: Hashable, V](rows: Rows[K, V], index: str, index_key: IndexKey) -> Span[V]:
     """Like `select`, but reads rows lazily."""
     members = list(rows.members(index, index_key))
     return Span(SortedKeys([members] if members else []), rows.get)  # type: ignore[arg-type]
 
 
-def between(rows: Rows[K, V], low: Any, high: Any) -> Span[V]:
+def between[K: Hashable, V](rows: Rows[K, V], low: Any, high: Any) -> Span[V]:
     """Rows with low <= key < high, in key order."""
     return Span(rows.keys(), rows.get, low=low, high=high)  # type: ignore[arg-type]
 
 
-def ordered(rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
+def ordered[K: Hashable, V](rows: Rows[K, V], spec: TableSpec[K, V], order: str) -> Span[V]:
     """All rows in a secondary order."""
     get, key = rows.get, spec.orders[order].key
     return Span(rows.places(order), lambda place: get(key(place)))  # type: ignore[arg-type, return-value]
@@ -162,7 +158,7 @@ class _Unmerged(msgspec.Struct, frozen=True, gc=False):
     total: int
 
 
-class _Order(Generic[K]):
+class _Order[K: Hashable]:
     """The sort order of one table version, stored as an older order plus the changes since.
 
     The first reader merges them, and later versions start from that result. A writer also merges after MAX_UNMERGED changes,
@@ -195,7 +191,7 @@ class _Order(Generic[K]):
         return _Order(base, _Unmerged(changes.copy(), unmerged, total))
 
 
-def _merge(base: SortedKeys[K], unmerged: _Unmerged | None) -> SortedKeys[K]:
+def _merge[K: Hashable](base: SortedKeys[K], unmerged: _Unmerged | None) -> SortedKeys[K]:
     # A sort key's changes alternate between adding and removing it, so pairs cancel out in either direction.
     net: dict[K, bool] = {}
     while unmerged is not None:
@@ -212,7 +208,7 @@ _BY_KEY = ""
 """The name of the primary key order."""
 
 
-class Table(Generic[K, V]):
+class Table[K: Hashable, V]:
     """An immutable version of a table. `writer()` starts the next one."""
 
     __slots__ = ("_indexes", "_orders", "_rows", "_sums", "spec")
@@ -307,7 +303,7 @@ class Table(Generic[K, V]):
         return TableWriter(self.spec, self._rows, self._indexes, self._orders, self._sums)
 
 
-class TableWriter(Generic[K, V]):
+class TableWriter[K: Hashable, V]:
     """A transaction's changes to one table. Reads see its own writes."""
 
     __slots__ = (
@@ -599,18 +595,20 @@ def _toggle(changes: dict[Any, bool], sort_key: Any, *, present: bool) -> bool:
     return True
 
 
-def prefixed(rows: Rows[str, V], prefix: str) -> Span[V]:
+def prefixed[V](rows: Rows[str, V], prefix: str) -> Span[V]:
     """Rows whose string key starts with `prefix`, in key order."""
     if not prefix:
         return values(rows)
     return between(rows, prefix, prefix + LAST_CHARACTER)
 
 
-def under(rows: Rows[Any, V], first: str, prefix: str = "") -> Span[V]:
+def under[V](rows: Rows[Any, V], first: str, prefix: str = "") -> Span[V]:
     """Rows whose key is `first` and a string that starts with `prefix`, in key order."""
     return between(rows, (first, prefix), (first, prefix + LAST_CHARACTER))
 
 
-def table_of(spec: TableSpec[K, V], rows: Iterable[tuple[K, V]] = ()) -> Table[K, V]:
+def table_of[K: Hashable, V](
+    spec: TableSpec[K, V], rows: Iterable[tuple[K, V]] = ()
+) -> Table[K, V]:
     """A table with these rows; a key given twice keeps its last row."""
     return Table.of(spec, dict(rows))

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -10,9 +10,6 @@ from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import Rows, TableSpec, TableWriter
 from nomadpy.state.reads import Reads
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class Transaction(Reads):
@@ -42,7 +39,7 @@ class Transaction(Reads):
         self.now_ns = now_ns
         self.command = command
 
-    def rows(self, spec: TableSpec[K, V]) -> Rows[K, V]:
+    def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table, including this transaction's writes."""
         writer = self._writers.get(spec.name)
         return self._tables[spec.name] if writer is None else writer
@@ -52,18 +49,18 @@ class Transaction(Reads):
         written = any(name in self._writers for name in tables)
         return self.index if written else self._base.table_index(*tables)
 
-    def put(self, spec: TableSpec[K, V], key: K, row: V) -> None:
+    def put[K, V](self, spec: TableSpec[K, V], key: K, row: V) -> None:
         """Insert or replace a row."""
         before = self._writer(spec).put(key, row)
         self._note(spec.name, key, before, row)
 
-    def upsert(self, spec: TableSpec[K, V], key: K, row: V) -> None:
+    def upsert[K, V](self, spec: TableSpec[K, V], key: K, row: V) -> None:
         """Like `put`, but set the row's `modify_index`, and keep the `create_index` of the row that it replaces."""
         before: Any = self.rows(spec).get(key)
         created = self.index if before is None else before.create_index
         self.put(spec, key, replace(cast(Any, row), create_index=created, modify_index=self.index))
 
-    def insert(self, spec: TableSpec[K, V], rows: dict[K, V]) -> None:
+    def insert[K, V](self, spec: TableSpec[K, V], rows: dict[K, V]) -> None:
         """Insert rows under keys that the table does not have."""
         if not rows:
             return
@@ -75,7 +72,7 @@ class Transaction(Reads):
             before = None if first is None else first.before
             changes[row_key] = Change(name, key, before, row)
 
-    def delete(self, spec: TableSpec[K, V], key: K) -> V | None:
+    def delete[K, V](self, spec: TableSpec[K, V], key: K) -> V | None:
         """Remove a row and return it; None when there was none."""
         if self.rows(spec).get(key) is None:
             return None
@@ -87,7 +84,7 @@ class Transaction(Reads):
         """Return the changes so far, one per row, in order of first write."""
         return [c for c in self._changes.values() if c.before is not c.after]
 
-    def changes_to(self, spec: TableSpec[K, V]) -> list[Change]:
+    def changes_to[K, V](self, spec: TableSpec[K, V]) -> list[Change]:
         """Like `changes`, for one table."""
         name = spec.name
         if name not in self._writers:
@@ -106,7 +103,7 @@ class Transaction(Reads):
         if error is None:
             self._commit(self, self._writers)
 
-    def _writer(self, spec: TableSpec[K, V]) -> TableWriter[K, V]:
+    def _writer[K, V](self, spec: TableSpec[K, V]) -> TableWriter[K, V]:
         writer = self._writers.get(spec.name)
         if writer is None:
             writer = self._writers[spec.name] = self._tables[spec.name].writer()

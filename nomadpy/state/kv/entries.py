@@ -7,7 +7,6 @@ with one that applies to every key.
 
 import itertools
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -28,8 +27,6 @@ from nomadpy.state.reads import Reads
 from nomadpy.state.tables import quotas
 from nomadpy.state.tables.variables import RetiredKeyError
 
-V = TypeVar("V")
-
 MAX_TOMBSTONES = 1024
 EVERY_KEY = ""
 """The key of the tombstone that stands for all discarded ones. No entry has an empty key."""
@@ -45,7 +42,7 @@ def tree(reads: Reads, namespace: str, prefix: str, start: str = "") -> Iterator
     return with_prefix(reads.rows(schema.KV), namespace, prefix, start)
 
 
-def with_prefix(
+def with_prefix[V](
     rows: Rows[schema.KVKey, V], namespace: str, prefix: str, start: str = ""
 ) -> Iterator[V]:
     """Like `tree`, for any table with the same keys. Unlike `under`, this allows U+10FFFF in keys."""

@@ -5,7 +5,7 @@ names repeat. Without sharing, a restored state uses three times as much memory.
 immutable.
 """
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -13,8 +13,6 @@ from nomadpy.models.allocations.allocation import Allocation, AllocationMetric, 
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.state.engine import interning
-
-T = TypeVar("T")
 
 _encode = msgspec.msgpack.Encoder().encode
 _replace = msgspec.structs.replace
@@ -93,11 +91,11 @@ class Sharing:
             )
         return shared
 
-    def _scalar(self, value: T) -> T:
+    def _scalar[T](self, value: T) -> T:
         shared: T = self._scalars.setdefault(value, value)
         return shared
 
-    def _part(self, part: T) -> T:
+    def _part[T](self, part: T) -> T:
         if part is None:
             return part
         shared: T = self._parts.setdefault((type(part), _encode(part)), part)

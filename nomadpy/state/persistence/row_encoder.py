@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -11,8 +11,6 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.state.persistence.row_decoder import NO_JOB
 
 PIECE_ROWS = 256
-
-T = TypeVar("T")
 
 
 class JobPool:
@@ -39,7 +37,7 @@ def stored(key: Any, row: Any, pool: JobPool) -> tuple[Any, ...]:
     return key, pool.position(row) if isinstance(row, Job) else row
 
 
-def pieces(items: Iterable[T], size: int | None = None) -> Iterator[list[T]]:
+def pieces[T](items: Iterable[T], size: int | None = None) -> Iterator[list[T]]:
     """Yield lists of `size` items, or PIECE_ROWS; the last may be shorter."""
     rest = iter(items)
     while piece := list(itertools.islice(rest, size or PIECE_ROWS)):

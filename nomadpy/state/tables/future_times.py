@@ -6,7 +6,7 @@ one needs a new log format.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -23,7 +23,6 @@ from nomadpy.state import schema
 from nomadpy.state.engine.table import TableSpec
 from nomadpy.state.engine.transaction import Transaction
 
-_Row = TypeVar("_Row", bound=msgspec.Struct)
 Rule = Callable[[Any, int], Any]
 """Takes a value and the current time. Returns the same object if it needs no change."""
 
@@ -48,7 +47,7 @@ def _time_ns(row: msgspec.Struct, field: str) -> int:
     return gotime.to_ns(value) if isinstance(value, str) else value or 0
 
 
-def _earlier(row: _Row, by_ns: int, *fields: str) -> _Row:
+def _earlier[Row: msgspec.Struct](row: Row, by_ns: int, *fields: str) -> Row:
     """A time that is not set stays so."""
     if by_ns <= 0:
         return row

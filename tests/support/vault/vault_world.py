@@ -69,7 +69,7 @@ class Lease:
     ttl_s: int
     expires_s: float
     latest_s: float
-    parent: "Lease | None" = None
+    parent: Lease | None = None
 
     def is_valid(self):
         return _now_s() < self.expires_s and (self.parent is None or self.parent.is_valid())

@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import IO, Any, NamedTuple, TypeVar
+from typing import IO, Any, NamedTuple
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -34,8 +34,6 @@ from nomadpy.models.registries import (
 )
 from nomadpy.runtime.network.http_proxy import ProxyRule
 from nomadpy.runtime.units import SECOND
-
-T = TypeVar("T")
 
 CERTIFICATES = Path("/etc/docker/certs.d")
 _TIMEOUT = aiohttp.ClientTimeout(total=10, connect=4)
@@ -111,7 +109,7 @@ async def download_blob(
     await _at_registry(lookup, daemon, lambda source: source.download(digest, file, limit_bytes))
 
 
-async def _at_registry(
+async def _at_registry[T](
     lookup: Lookup, daemon: Mapping[str, Any], action: Callable[[_Repository], Awaitable[T]]
 ) -> T:
     problem, proxies = "", await asyncio.to_thread(daemon_proxies, daemon)

@@ -1,7 +1,7 @@
 """Parses node fault specifications and calls the fault API."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client, Query, Settings, escaped
 from nomadpy.api_client.errors import CliError
@@ -15,8 +15,6 @@ FORMS = (
     "cpu-pressure=2:NODE"
 )
 LEADER = "leader"
-
-T = TypeVar("T")
 
 
 class Wanted(NamedTuple):
@@ -86,7 +84,7 @@ class FaultApi:
         target_query = self._try_agents(lambda client: _target_query(client, fault))
         return self._clients[0].put(path, body, target_query, doing="injecting the fault")
 
-    def _try_agents(self, send: Callable[[Client], T]) -> T:
+    def _try_agents[T](self, send: Callable[[Client], T]) -> T:
         for _ in self._clients[1:]:
             try:
                 return send(self._clients[0])

@@ -13,7 +13,7 @@ import msgspec
 from nomadpy.acl.principal import Principal
 from nomadpy.models.access.acl import ANONYMOUS
 from nomadpy.rpc.dispatch import CallContext, Handler
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.access.identity.authenticate import policies_of
 from nomadpy.server.access.identity.workloads import policies_of_task
@@ -31,7 +31,9 @@ _NAME = re.compile(r"[a-zA-Z0-9-]{1,128}")
 class Register(Protocol):
     """Registers a handler for an RPC method."""
 
-    def __call__(self, method: Method[Q, R], handler: Handler[Q, R], /) -> None: ...
+    def __call__[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], handler: Handler[Q, R], /
+    ) -> None: ...
 
 
 def registration(services: Services) -> Register:
@@ -40,7 +42,9 @@ def registration(services: Services) -> Register:
     async def reject(_context: CallContext, _request: msgspec.Struct) -> msgspec.Struct:
         raise InvalidRequestError("ACL support disabled", subcode="acl-disabled")
 
-    def register(method: Method[Q, R], handler: Handler[Q, R]) -> None:
+    def register[Q: msgspec.Struct, R: msgspec.Struct](
+        method: Method[Q, R], handler: Handler[Q, R]
+    ) -> None:
         enabled = services.core.settings.acl_enabled
         services.router.register(method, handler if enabled else reject)  # type: ignore[arg-type]
 

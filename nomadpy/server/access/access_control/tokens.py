@@ -8,7 +8,6 @@ import contextlib
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -54,7 +53,6 @@ NEW_CLUSTER_S = 5.0
 RESET_FILE = "acl-bootstrap-reset"
 
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-_TokenT = TypeVar("_TokenT", Token, OneTimeToken)
 
 
 class Tokens:
@@ -250,7 +248,7 @@ class Tokens:
         return written(shown_token(snapshot, token), index)
 
 
-def _created_at(tokens: Iterable[_TokenT], index: int) -> _TokenT:
+def _created_at[TokenT: (Token, OneTimeToken)](tokens: Iterable[TokenT], index: int) -> TokenT:
     """Return the token that an entry created. Raises NotFoundError if it has been deleted."""
     created = next((token for token in tokens if token.create_index == index), None)
     if created is None:

@@ -84,7 +84,7 @@ class Authenticator:
         """Clear the cached principals if a table that they depend on has changed."""
         self._index = snapshot.index
         tables = tuple([snapshot.tables[name] for name in _TABLES])
-        if not self._tables or not all(map(operator.is_, tables, self._tables)):
+        if not self._tables or not all(map(operator.is_, tables, self._tables, strict=False)):
             self._tables = tables
             self._known.clear()
 

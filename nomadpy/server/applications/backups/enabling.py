@@ -5,7 +5,6 @@ import base64
 import hashlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from cryptography import x509
 from msgspec.structs import replace
@@ -45,7 +44,6 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.restore_mode import is_rehearsal
 from nomadpy.state.tables.trust import is_revoked
 
-_T = TypeVar("_T")
 _SHOWN_HOSTS = 5
 _HOST_TIMEOUT_S = CHECK_TIMEOUT_S + 5
 
@@ -98,7 +96,7 @@ class Enabling:
         applied = await self._core.propose(command, request_id=request.options.request_id)
         return written(report, applied.index)
 
-    async def _in_thread(self, work: Callable[[], _T], storage: Storage) -> _T:
+    async def _in_thread[T](self, work: Callable[[], T], storage: Storage) -> T:
         try:
             return await in_thread(work, storage.url, REQUEST_TIMEOUT_S)
         except StorageError as error:

@@ -3,7 +3,7 @@
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from nomadpy.backups.access import in_thread
 from nomadpy.backups.encryption import BackupKeys
@@ -23,7 +23,6 @@ from nomadpy.state.persistence import archive, persist
 
 log = logs.get(__name__)
 
-T = TypeVar("T")
 Recipients = Callable[[Snapshot], list[str]]
 
 S3_DEADLINE_S = 1800.0
@@ -152,5 +151,5 @@ class S3Destination:
         owner = (self._prefix, cluster_id[:CLUSTER_DIGITS])
         return [b for b in self._bucket.backups(self._directory) if (b.prefix, b.cluster) == owner]
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await in_thread(work, self.name, S3_DEADLINE_S)

@@ -1,7 +1,7 @@
 """Read the fields of a JSON request body by Consul's rules. Pure. Invalid fields raise InvalidRequestError."""
 
 from collections.abc import Iterable
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from nomadpy.hcl.durations import go_quote, parse_duration
 from nomadpy.runtime.errors import InvalidRequestError
@@ -9,8 +9,6 @@ from nomadpy.runtime.units import SECOND
 
 MAX_NAME = 255
 MAX_DURATION_S = 366 * 86_400.0
-
-T = TypeVar("T")
 
 
 class Fields:
@@ -25,7 +23,7 @@ class Fields:
     def __bool__(self) -> bool:
         return any(_is_set(value) for _, value in self._raw.values())
 
-    def take(self, name: str, kind: type[T]) -> T:
+    def take[T](self, name: str, kind: type[T]) -> T:
         """Remove a field and return it, or the empty value of its type."""
         _, value = self._raw.pop(_folded(name), (name, None))
         if value is not None and type(value) is not kind:

@@ -7,7 +7,6 @@ requested, but never shorter.
 
 import asyncio
 import heapq
-from typing import Generic, TypeVar
 
 from nomadpy.fsm.commands import Command, LockDelayEnd, SessionInvalidate
 from nomadpy.models.consul.sessions import MAX_LOCK_DELAY_NS, NODE_CHECK, LockDelay, Session
@@ -31,10 +30,8 @@ SERVER_SILENCE_S = 20.0
 RETRY_S = 1.0
 BATCH = 256
 
-K = TypeVar("K", bound=tuple[str | int, ...])
 
-
-class _Deadlines(Generic[K]):
+class _Deadlines[K: tuple[str | int, ...]]:
     """A deadline for each key, which can be moved or removed."""
 
     def __init__(self) -> None:

@@ -5,7 +5,7 @@ change feed.
 """
 
 import asyncio
-from typing import TypeVar, cast
+from typing import cast
 
 from nomadpy.models.cluster.operator import LeaderLoop
 from nomadpy.server.kernel.core import Core
@@ -13,8 +13,6 @@ from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.listeners import Listeners
 from nomadpy.state.tables import restore_mode
-
-D = TypeVar("D", bound=Duty)
 
 
 class Duties:
@@ -31,7 +29,7 @@ class Duties:
         """Whether this server only verifies a snapshot, and so must not use the credentials in it."""
         core.store.subscribe(self._on_change)
 
-    def add(self, duty: D) -> D:
+    def add[D: Duty](self, duty: D) -> D:
         """Add a duty before the server runs, and return it. Duties see each change in the order in which they were added."""
         self._duties.append(duty)
         self._by_class[type(duty)] = duty
@@ -39,11 +37,11 @@ class Duties:
             self._listeners.add(duty.changed, duty.tables)
         return duty
 
-    def of(self, kind: type[D]) -> D:
+    def of[D: Duty](self, kind: type[D]) -> D:
         """Return the duty of this class. Raises KeyError if none was added."""
         return cast("D", self._by_class[kind])
 
-    def find(self, kind: type[D]) -> D | None:
+    def find[D: Duty](self, kind: type[D]) -> D | None:
         """Like `of`, for a duty that the settings can turn off."""
         return self.of(kind) if kind in self._by_class else None
 

@@ -3,7 +3,7 @@
 import functools
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Protocol
 
 from nomadpy.models import gotime
 from nomadpy.models.cluster.operator import LeaderLoop
@@ -60,18 +60,13 @@ class _Worker(Protocol):
     def rounds(self) -> Rounds: ...
 
 
-_Self = TypeVar("_Self", bound=_Worker)
-_Values = ParamSpec("_Values")
-_Result = TypeVar("_Result")
-
-
-def counted(
-    work: Callable[Concatenate[_Self, _Values], Coroutine[Any, Any, _Result]],
-) -> Callable[Concatenate[_Self, _Values], Coroutine[Any, Any, _Result]]:
+def counted[Self: _Worker, **Values, Result](
+    work: Callable[Concatenate[Self, Values], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Self, Values], Coroutine[Any, Any, Result]]:
     """Make each call of a duty's method one round."""
 
     @functools.wraps(work)
-    async def call(duty: _Self, /, *values: _Values.args, **kwargs: _Values.kwargs) -> _Result:
+    async def call(duty: Self, /, *values: Values.args, **kwargs: Values.kwargs) -> Result:
         with duty.rounds.one(duty._core.clock):
             return await work(duty, *values, **kwargs)
 

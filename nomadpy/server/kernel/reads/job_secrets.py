@@ -5,7 +5,7 @@ otherwise test a value that the reply hides. A node gets its own allocations fro
 """
 
 import re
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -20,8 +20,6 @@ from nomadpy.models.network.secret_tags import REDACTED, published_tags
 from nomadpy.models.stacks.release import StackRelease
 from nomadpy.models.user_secrets import JobRedactor
 from nomadpy.rpc.authorization import Needs, granted
-
-T = TypeVar("T")
 
 READ_SECRETS: Needs = (
     "namespace:read-job-secrets",
@@ -45,7 +43,7 @@ class SecretsView:
         """Whether the caller gets placeholders in this namespace."""
         return not granted(READ_SECRETS, self._rights, namespace)
 
-    def show(self, row: T) -> T:
+    def show[T](self, row: T) -> T:
         """Return a row as the caller may see it. One that includes no part of a job stays as it is."""
         shown: Any = row
         if isinstance(row, Job | JobListStub | VersionSubmission) and self.hides(row.namespace):

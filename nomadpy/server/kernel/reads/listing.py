@@ -5,7 +5,7 @@ index and an ID are compared numerically.
 """
 
 from collections.abc import Callable, Generator, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.runtime.errors import InvalidRequestError
@@ -13,8 +13,6 @@ from nomadpy.server.kernel.reads import filter_expression
 from nomadpy.server.kernel.reads.filter_values import SlowMatchError
 from nomadpy.server.kernel.reads.list_pacing import Steps, Work
 from nomadpy.state.engine.ordered import Span
-
-T = TypeVar("T")
 
 Place = str | tuple[int, str] | tuple[str, str]
 """An object's sort key. A page token joins its parts with a dot."""
@@ -31,7 +29,7 @@ STEP_BYTES = 1 << 20
 _LAST = chr(0x10FFFF)
 
 
-class Listing(Generic[T]):
+class Listing[T]:
     """A page that is read in steps. `rows` and `next_token` are complete after the last one."""
 
     def __init__(

@@ -13,7 +13,7 @@ import asyncio
 import io
 import itertools
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -22,7 +22,7 @@ from nomadpy.models.calls import IndexRequest, Read
 from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.models.jobs.job import Job
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime.errors import (
     ConnectionLostError,
@@ -57,7 +57,6 @@ ASK_TIMEOUT_S = 2.0
 RETRY_S = 0.1
 _REPLAY_TIMEOUT_S = 60.0
 
-T = TypeVar("T")
 Watched = list[Key] | Callable[[Snapshot], list[Key]]
 """The keys whose change may change a result, or a function if they depend on the state."""
 
@@ -90,7 +89,7 @@ Scan = Generator[None, None, Found]
 class LeaderCalls(Protocol):
     """Sends RPCs directly to the leader."""
 
-    async def call_leader(
+    async def call_leader[Q: msgspec.Struct, R: msgspec.Struct](
         self, method: Method[Q, R], request: Q, *, timeout_s: float | None = None
     ) -> R: ...
 
@@ -284,7 +283,7 @@ class Queries:
             **self._headers(options, 0, plain=True),
         )
 
-    async def members(
+    async def members[T](
         self,
         context: CallContext,
         method: Method[Read, Answer],

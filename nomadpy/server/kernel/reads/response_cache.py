@@ -41,7 +41,7 @@ class EncodedRows:
         """Return build(*parts), encoded. The parts are immutable, and `kind` identifies `build` and its options."""
         cache_key = (kind, key)
         known = self._rows.get(cache_key)
-        if known is not None and all(map(_same, known[0], parts)):
+        if known is not None and all(map(_same, known[0], parts, strict=False)):
             return known[1]
         body = encode(build(*parts))
         self.encoded += 1

@@ -4,7 +4,7 @@ Rows are filtered before pagination, so hidden rows do not result in short pages
 """
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -42,9 +42,6 @@ EVERYWHERE = QueryOptions(namespace=ALL_NAMESPACES)
 
 _VARIABLES: Needs = ("variables:list",)
 
-T = TypeVar("T", bound=InNamespace)
-N = TypeVar("N", bound=Named)
-
 
 class Visible(msgspec.Struct, frozen=True):
     """The rows that the caller can read in one namespace, or in all of them (None).
@@ -55,7 +52,7 @@ class Visible(msgspec.Struct, frozen=True):
     namespace: str | None
     permits: Callable[[Any], bool] | None = None
 
-    def select(self, read: Callable[[str | None], Span[T]]) -> Span[T]:
+    def select[T: InNamespace](self, read: Callable[[str | None], Span[T]]) -> Span[T]:
         """The visible rows of a table that is ordered by namespace.
 
         read: yields the rows of one namespace, or all rows for None. The rows of other namespaces are not touched.
@@ -69,7 +66,7 @@ class Visible(msgspec.Struct, frozen=True):
             self.permits is None or self.permits(row)
         )
 
-    def filter(self, rows: Span[T]) -> Span[T]:
+    def filter[T: InNamespace](self, rows: Span[T]) -> Span[T]:
         """Return the visible rows, in order."""
         if self.namespace is not None:
             rows = rows.where(lambda row: row.namespace == self.namespace)
@@ -90,7 +87,7 @@ def visible_to(context: CallContext, options: QueryOptions, *needs: Any) -> Visi
     return Visible(namespace, without_denied_runs(permissions, permits))
 
 
-def visible_namespaces(context: CallContext, rows: Span[N]) -> Span[N]:
+def visible_namespaces[N: Named](context: CallContext, rows: Span[N]) -> Span[N]:
     """The namespaces in which the caller has any capability."""
     permissions = context.principal.rights
     return (
@@ -100,7 +97,7 @@ def visible_namespaces(context: CallContext, rows: Span[N]) -> Span[N]:
     )
 
 
-def visible_pools(context: CallContext, rows: Span[N]) -> Span[N]:
+def visible_pools[N: Named](context: CallContext, rows: Span[N]) -> Span[N]:
     """The node pools that the caller may read."""
     permissions = context.principal.rights
     if permissions.management:

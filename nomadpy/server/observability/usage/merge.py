@@ -42,12 +42,15 @@ class MergedSeries:
             (part.key, node_name, node_id) if per_node else (part.key, "", "")
         )
         span = slice(part.first, part.first + len(part.present))
-        merged.present[span] = map(operator.or_, merged.present[span], part.present)
+        merged.present[span] = map(operator.or_, merged.present[span], part.present, strict=False)
         for name, merged_column, part_column in zip(
             self._query.metrics, merged.columns, part.columns, strict=True
         ):
             merged_column[span] = map(
-                max if METRICS[name] == "max" else operator.add, merged_column[span], part_column
+                max if METRICS[name] == "max" else operator.add,
+                merged_column[span],
+                part_column,
+                strict=False,
             )
 
     def series(self) -> list[UsageSeries]:

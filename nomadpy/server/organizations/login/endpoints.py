@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from nomadpy.fsm import commands
 from nomadpy.jobspec.validation.error_list import format_errors
@@ -39,8 +38,6 @@ log = logs.get(__name__)
 LOGIN_S = 30.0
 """The total timeout for one login's provider requests."""
 MAX_FIELD = 4096
-
-T = TypeVar("T")
 
 
 class Logins:
@@ -187,7 +184,7 @@ def _check_required(label: str, fields: dict[str, str], *, max_length: int = MAX
         raise InvalidRequestError(f"invalid {label} request: {format_errors(problems)}")
 
 
-async def _with_timeout(work: Awaitable[T]) -> T:
+async def _with_timeout[T](work: Awaitable[T]) -> T:
     try:
         async with asyncio.timeout(LOGIN_S):
             return await work

@@ -6,7 +6,7 @@ REFETCH_S, so tokens with bogus key IDs cannot flood the provider.
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -29,8 +29,6 @@ KEEP_S = 3600.0
 REFETCH_S = 10.0
 """The minimum interval between fetches of the same document, including after a failure."""
 MAX_DOCUMENTS = 256
-
-T = TypeVar("T")
 
 
 class Discovery(msgspec.Struct, frozen=True):
@@ -120,7 +118,7 @@ class Providers:
                 f"{key_id[:100]!r})"
             ) from cause
 
-    async def _document(
+    async def _document[T](
         self, url: str, ca_pem: str, read: Callable[[Any], T], *, refresh: bool = False
     ) -> T:
         """Return a document parsed by `read`, which raises ValueError. `refresh` bypasses the cache."""
@@ -149,7 +147,7 @@ class Providers:
             del self._cache[oldest]
             self._locks.pop(oldest, None)
 
-    async def _fetch(self, url: str, ca_pem: str, read: Callable[[Any], T]) -> T:
+    async def _fetch[T](self, url: str, ca_pem: str, read: Callable[[Any], T]) -> T:
         reply = await self.web(url, ca_pem=ca_pem)
         if reply.status != 200:
             raise ProviderError(f"the identity provider returned status {reply.status} for {url}")

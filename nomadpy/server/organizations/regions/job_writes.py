@@ -21,7 +21,7 @@ from nomadpy.models.cluster.regions import CheckedCopy
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Multiregion, RegionRollout
 from nomadpy.rpc.dispatch import CallContext, Handler
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.rpc.region_caller import RegionCaller
 from nomadpy.runtime.errors import (
@@ -200,7 +200,9 @@ class MultiregionWrites:
             request, job=regional_copy(request.job, self._region, rollout)
         )
 
-    async def _call_region(self, region: str, method: Method[Q, R], request: Q) -> R:
+    async def _call_region[Q: msgspec.Struct, R: msgspec.Struct](
+        self, region: str, method: Method[Q, R], request: Q
+    ) -> R:
         try:
             return await RegionCaller(self._router, region).call(method, request)
         except DefiniteError as error:

@@ -20,7 +20,7 @@ from nomadpy.models.cluster.regions import RegionHello, RegionServer
 from nomadpy.pki.roles import FEDERATED
 from nomadpy.rpc.connection import Connection
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import regions
 from nomadpy.rpc.pool import Pool
 from nomadpy.runtime import logs
@@ -86,7 +86,7 @@ class Peers:
 
     # -- calls ------------------------------------------------------------------------------------------
 
-    async def call(
+    async def call[Q: msgspec.Struct, R: msgspec.Struct](
         self, region: str, method: Method[Q, R], request: Q, *, timeout_s: float, repeat: bool
     ) -> R:
         """Try the region's servers in order. repeat: also retry after an indefinite error. Raises NomadError."""

@@ -13,7 +13,7 @@ from nomadpy.models.access.login import AuthURL, BindingRuleWrite, CompleteAuth,
 from nomadpy.models.calls import Write
 from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext, Handler
-from nomadpy.rpc.method import Method, Q
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import acl, job_policies, logins, namespaces, node_pools, quotas
 from nomadpy.rpc.region_caller import RegionCaller
 from nomadpy.server.kernel.endpoint_base import Services
@@ -94,7 +94,7 @@ class SharedWrites:
         for method in _WRITES:
             services.router.surround(method, functools.partial(self._write, method))
 
-    async def _write(
+    async def _write[Q: msgspec.Struct](
         self,
         method: Method[Q, Answer],
         local_handler: Handler[Q, Answer],

@@ -9,7 +9,7 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import NodeRead
 from nomadpy.models.nodes.stats import AllocResourceUsage
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import client
 from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.scheduler.scaling.policy import Check
@@ -29,7 +29,7 @@ _MIB = 1 << 20
 class NodeCaller(Protocol):
     """Calls clients without a token. Implemented in server/kernel/forward.py."""
 
-    async def call_node(
+    async def call_node[Q: msgspec.Struct, R: msgspec.Struct](
         self, node_id: str, method: Method[Q, R], request: Q, *, timeout_s: float
     ) -> R: ...
 

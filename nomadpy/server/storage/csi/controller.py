@@ -1,7 +1,5 @@
 """Call CSI controller plugins through the clients that run them."""
 
-from typing import TypeVar
-
 import msgspec
 
 from nomadpy.models import calls
@@ -13,8 +11,6 @@ from nomadpy.rpc.methods import csi
 from nomadpy.runtime.errors import DefiniteError, IndefiniteError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.forward import Router
-
-T = TypeVar("T")
 
 CALL_TIMEOUT_S = csi.ONE_CALL_S
 
@@ -57,7 +53,7 @@ class Controllers:
             raise _unavailable(self._core, plugin)
         return available[0].info.controller_info or CSIControllerInfo()
 
-    async def call(
+    async def call[T](
         self,
         plugin: PluginRef,
         method: str,

@@ -153,7 +153,7 @@ class RunFileTransfers:
 
 async def read_blob(
     core: Core, router: Router, namespace: str, file: RunFile, start: int, end: int
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield part of a blob, continuing on another node if one fails. If the part is all of it, a damaged blob never gets its last chunk."""
     holders = decide.holders(core.snapshot(), namespace, file.digest)
     blob = Blob(digest=file.digest, size=file.size)

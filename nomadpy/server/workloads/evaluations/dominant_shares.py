@@ -5,7 +5,6 @@ Shares are updated from the change feed. They are used only with `fair_share { m
 """
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
@@ -16,10 +15,8 @@ from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
 
-K = TypeVar("K")
 
-
-class Shares(Generic[K]):
+class Shares[K]:
     """Resource totals for each owner's live allocations, and for all nodes."""
 
     def __init__(self, owner_of: Callable[[Allocation], K]) -> None:

@@ -9,7 +9,6 @@ import asyncio
 import functools
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from typing import TypeVar
 
 import msgspec
 
@@ -58,8 +57,6 @@ LEFT_NODE_GC_S = 300.0
 """How long a node that left stays listed, which is enough for a reboot."""
 JOIN_TOKEN_GC_S = 3600.0
 """How long an expired join token stays listed, so that its creator can see why it is rejected."""
-
-T = TypeVar("T")
 
 
 class Collected(msgspec.Struct, frozen=True, kw_only=True):
@@ -320,7 +317,7 @@ def _outlived(snapshot: Snapshot, alloc: Allocation) -> bool:
     return (job.stop or job.type not in ("batch", "sysbatch")) and _unneeded(snapshot, alloc)
 
 
-def _drain_batches(ids: list[T]) -> Iterator[list[T]]:
+def _drain_batches[T](ids: list[T]) -> Iterator[list[T]]:
     """Drain the list in order. It may hold the last references to a million IDs, which must be freed gradually."""
     ids.reverse()
     while ids:

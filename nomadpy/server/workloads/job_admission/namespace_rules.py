@@ -7,7 +7,7 @@ does not affect running jobs.
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from nomadpy.acl.compiled import glob_matches
 from nomadpy.acl.host_rules import host_rule_error
@@ -17,8 +17,6 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_ports import host_names, port_range, proxy_ports, static_ports
 from nomadpy.models.nodes.node import DEFAULT_POOL
 from nomadpy.server.workloads.job_admission.teams import team_errors
-
-T = TypeVar("T")
 
 HOST = "host"
 """The network mode of a network block that names none."""
@@ -88,7 +86,7 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
     yield from filter(None, (host_rule_error(namespace, name) for name in host_names(job)))
 
 
-def _violated_rule(rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:
+def _violated_rule[T](rules: ClaimRules, claim: T, matches: Callable[[str, T], bool]) -> str:
     """The rule that rejects a claim, or ""."""
     for entry in rules.denied or ():
         if matches(entry, claim):

@@ -10,8 +10,10 @@ delivery.
 
 import asyncio
 
+import msgspec
+
 from nomadpy.models.scheduling.follower_planning import PlanBatch, PlannedBatch, PlannerCheck
-from nomadpy.rpc.method import Method, Q, R
+from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import servers
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, UnreachableError
@@ -136,7 +138,9 @@ class FollowerWorker(Worker):
         settings = self._core.settings
         return PlannerCheck(build=settings.build, log_format=settings.log_formats[1], index=index)
 
-    async def _call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def _call[Q: msgspec.Struct, R: msgspec.Struct](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         address = self._address()
         if not address:
             raise UnreachableError("the server has left the cluster")
