@@ -61,6 +61,8 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
+lazy from nomadpy.agent import port_forward
+lazy from nomadpy.agent.drivers.docker.writable_copies import written_files
 
 RESTORE_WAIT_S = 10.0
 
@@ -290,8 +292,6 @@ class Endpoints:
         return _json(self._checks(request.alloc_id) or None)
 
     async def _written_files(self, _context: object, request: NodeRead) -> Answer:
-        from nomadpy.agent.drivers.docker.writable_copies import written_files
-
         root = self._alloc_root(self._sync.runner(request.alloc_id).alloc.id)
         return _json(await asyncio.to_thread(written_files, root))
 
@@ -339,8 +339,6 @@ class Endpoints:
     async def _port_forward(
         self, _context: object, request: PortForwardStart, stream: Stream
     ) -> None:
-        from nomadpy.agent import port_forward
-
         if not self._remote_exec:
             raise PermissionDeniedError("the node's configuration sets disable_remote_exec")
 

@@ -33,6 +33,7 @@ from nomadpy.agent.artifact.source import Source
 from nomadpy.agent.drivers.base import TaskPaths
 from nomadpy.models.jobs.task_blocks import TaskArtifact
 from nomadpy.runtime.clock import Clock
+lazy from nomadpy.agent.artifact import s3_prefix
 
 _MAX_SUMS_BYTES = 1 << 20
 
@@ -103,8 +104,6 @@ class Fetcher:
             except ArtifactError as error:
                 if error.answer_status != 404 or mode == "file" or is_archive:
                     raise
-        from nomadpy.agent.artifact import s3_prefix
-
         download = functools.partial(self._from_s3, artifact)
         if not await s3_prefix.fetch(origin, tree, self._settings, download):
             raise ArtifactError("the bucket has no object with this key or prefix")

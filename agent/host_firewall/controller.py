@@ -21,6 +21,7 @@ from nomadpy.models.nodes.host_ports import static_ports
 from nomadpy.runtime import logs
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.network.interface_scan import InterfaceScan
+lazy from nomadpy.agent.host_firewall.ruleset import Ruleset, remove_exceptions
 
 log = logs.get(__name__)
 
@@ -194,8 +195,6 @@ class HostFirewall:
             return updated
 
     def _apply(self, access: Access) -> bool:
-        from nomadpy.agent.host_firewall.ruleset import Ruleset
-
         self._may_deny = True
         ruleset = Ruleset()
         self._may_deny = ruleset.denies_by_default
@@ -211,8 +210,6 @@ class HostFirewall:
         return bool(updated)
 
     async def _remove(self) -> None:
-        from nomadpy.agent.host_firewall.ruleset import remove_exceptions
-
         try:
             async with self._lock:
                 await asyncio.to_thread(remove_exceptions, self._state_dir)

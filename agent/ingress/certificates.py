@@ -20,6 +20,7 @@ from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.files.atomic_file import replace_file
+lazy from nomadpy.pki.web import placeholder_pem
 
 log = logs.get(__name__)
 
@@ -95,8 +96,6 @@ class Certificates:
 
     @functools.cached_property
     def _placeholder(self) -> str:
-        from nomadpy.pki.web import placeholder_pem
-
         return placeholder_pem()
 
     def forget(self) -> None:

@@ -53,6 +53,7 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import NomadError, PermissionDeniedError
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
+lazy from nomadpy.agent.drivers.supervisor.process import cgroup_pids
 
 _VOLUME_BIND = re.compile(r"\.\./alloc/(data|tmp|scratch)[/:]")
 
@@ -115,8 +116,6 @@ class TaskSetup:
 
     async def process_ids(self) -> list[int]:
         """See HookedTask."""
-        from nomadpy.agent.drivers.supervisor.process import cgroup_pids
-
         driver, task_id = self.driver(), f"{self.alloc.id}/{self.task.name}"
         if not isinstance(driver, UsesCgroups):
             return []

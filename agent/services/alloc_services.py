@@ -41,6 +41,7 @@ from nomadpy.models.jobs.request_grace import is_proxied
 from nomadpy.models.jobs.service import AllocCheckStatus, ReportedService, Service
 from nomadpy.models.network.service_tags import FAILOVER_TAG
 from nomadpy.runtime.clock import Clock
+lazy from nomadpy.agent.services.listeners import describe_listeners, listeners_of
 
 
 class Running(msgspec.Struct, frozen=True):
@@ -456,8 +457,6 @@ class AllocServices:
 
     async def _describe_listeners(self, check: Check) -> str:
         """Return "" unless the sockets of every task that may serve the check are known."""
-        from nomadpy.agent.services.listeners import describe_listeners, listeners_of
-
         # Any task in the group's network may serve it, including a sidecar.
         named = None if check.place.inside else self._tasks.get(check.spec.task)
         tasks = [running.task for running in ([named] if named else self._tasks.values())]

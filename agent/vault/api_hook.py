@@ -5,7 +5,7 @@ import errno
 import hmac
 import zlib
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -17,9 +17,7 @@ from nomadpy.agent.vault.session import TOKEN_FILE
 from nomadpy.agent.vault.task_vaults import TaskVaults
 from nomadpy.config.addresses import join_host_port
 from nomadpy.jobspec.vault_paths import own_variables
-
-if TYPE_CHECKING:
-    from nomadpy.agent.vault.api import TaskVaultApi
+lazy from nomadpy.agent.vault.api import TaskVaultApi
 
 LOOPBACK = "127.0.0.1"
 _PORTS = range(62_000, 65_536)
@@ -152,8 +150,6 @@ class VaultApiHook(TaskHook):
         return "", LOOPBACK
 
     async def _open(self, subject: HookedTask, endpoint: Endpoint) -> None:
-        from nomadpy.agent.vault.api import TaskVaultApi
-
         async def identify() -> tuple[str, str]:
             alloc = subject.alloc
             return await self._credentials.identity(alloc, subject.task), alloc.namespace

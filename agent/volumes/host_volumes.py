@@ -48,6 +48,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.errors import DefiniteError, InvalidRequestError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
+lazy from nomadpy.agent.volumes.project_quota import set_limit
 
 log = logs.get(__name__)
 
@@ -577,8 +578,6 @@ class HostVolumes:
         """Update a volume's project quota. If that fails, the volume stays usable and is reported as having none."""
         if record.plugin_id != MKDIR:
             return
-        from nomadpy.agent.volumes.project_quota import set_limit
-
         limit_bytes = limit_bytes if self._enforce_sizes else 0
         try:
             is_limited = await asyncio.to_thread(set_limit, record.path, limit_bytes, is_new=is_new)

@@ -8,7 +8,6 @@ import shutil
 from collections.abc import Callable
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
@@ -22,11 +21,10 @@ from nomadpy.models.nodes.volume_replica import RSYNC_ATTRIBUTE
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.methods import client
 from nomadpy.runtime import programs
-
-if TYPE_CHECKING:
-    from nomadpy.agent.volumes.capture.node import Captures
-    from nomadpy.agent.volumes.replicas.source import Source
-    from nomadpy.agent.volumes.replicas.target import Target
+lazy from nomadpy.agent.volumes.capture.node import Captures
+lazy from nomadpy.agent.volumes.replicas.index import Index
+lazy from nomadpy.agent.volumes.replicas.source import Source
+lazy from nomadpy.agent.volumes.replicas.target import Target
 
 SEARCH_S = 60.0
 _VERSION_TIMEOUT_S = 10.0
@@ -85,17 +83,12 @@ class Replication:
     @cached_property
     def captures(self) -> Captures:
         """The node's captures, which backups use too."""
-        from nomadpy.agent.volumes.capture.node import Captures
-
         return Captures(
             self._staging, Path(self._config.data_dir, "leases").absolute(), self._users
         )
 
     @cached_property
     def _source(self) -> Source:
-        from nomadpy.agent.volumes.replicas.index import Index
-        from nomadpy.agent.volumes.replicas.source import Source
-
         rate = client_options.REPLICA_RATE.read(self._config.options)
         index = Index(self._store)
         return Source(
@@ -104,9 +97,6 @@ class Replication:
 
     @cached_property
     def _target(self) -> Target:
-        from nomadpy.agent.volumes.replicas.index import Index
-        from nomadpy.agent.volumes.replicas.target import Target
-
         publish = partial(self._publish, "volume replicas")
         return Target(self._group, self._volumes, self.captures, Index(self._store), publish)
 

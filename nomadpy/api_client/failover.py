@@ -17,6 +17,7 @@ from nomadpy.api_client import contexts, known_servers
 from nomadpy.api_client.connection_settings import CONNECT_S, Settings
 from nomadpy.api_client.errors import CliError, SSHLoginError
 from nomadpy.api_client.known_servers import KnownServers
+lazy from nomadpy.api_client.server_routes import routes_to
 
 ATTEMPT_S = 3.0
 """The timeout of each step of a connection attempt, when there are other servers to try."""
@@ -112,8 +113,6 @@ class Failover:
         known = self.known
         if not known.preferred:
             yield home
-        from nomadpy.api_client.server_routes import routes_to
-
         ranked = [
             ((server.address == known.home, rank), route)
             for server in known.servers

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from typing import Literal, Self
+lazy import logging
 
 from nomadpy.runtime.printable import printable
 
@@ -43,7 +44,5 @@ def meter_of(listener: object) -> Meter:
 
 def log_event(event: ProgressEvent) -> None:
     """The default listener. Unless the program configures logging, only warnings appear."""
-    import logging
-
     level = logging.WARNING if event.kind == "warning" else logging.INFO
     logging.getLogger(__name__).log(level, printable(event))

@@ -12,6 +12,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import IO, Any
 
+lazy import pyrage
+lazy from pyrage import IdentityError, RecipientError, x25519
+
 from nomadpy.hcl.text_files import read_text
 from nomadpy.runtime.errors import ConfigError, CorruptionError
 
@@ -31,8 +34,6 @@ class BackupKeys:
 
         With `text`, nothing is read, and `path` only names the keys in errors.
         """
-        from pyrage import IdentityError, x25519
-
         self._path = path
         self._identities: list[Any] = []
         text = _read_private(path) if text is None else text
@@ -54,8 +55,6 @@ class BackupKeys:
 
     def encrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
         """Encrypt with the first key. Raises OSError."""
-        import pyrage
-
         try:
             pyrage.encrypt_io(source, target, [self._identities[0].to_public()])
         except pyrage.EncryptError as error:
@@ -63,8 +62,6 @@ class BackupKeys:
 
     def decrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
         """Raises CorruptionError, in which case `target` may hold partial data and must be discarded."""
-        import pyrage
-
         try:
             pyrage.decrypt_io(source, target, self._identities)
         except (pyrage.DecryptError, OSError) as error:
@@ -79,8 +76,6 @@ class BackupKeys:
 
 def new_key() -> str:
     """Return a new key."""
-    from pyrage import x25519
-
     return str(x25519.Identity.generate())
 
 
@@ -96,8 +91,6 @@ def read_keys(path: Path) -> list[str]:
 
 def recipient_of(key: str) -> str:
     """Return a key's public half, which only encrypts. Raises ConfigError, which does not quote the key."""
-    from pyrage import IdentityError, x25519
-
     try:
         return str(x25519.Identity.from_str(key).to_public())
     except IdentityError:
@@ -106,8 +99,6 @@ def recipient_of(key: str) -> str:
 
 def is_recipient(text: str) -> bool:
     """Return whether `text` is the public half of a key."""
-    from pyrage import RecipientError, x25519
-
     try:
         x25519.Recipient.from_str(text)
     except RecipientError:
@@ -125,8 +116,6 @@ def is_encrypted(file: IO[bytes]) -> bool:
 
 def encrypt_for(recipients: Iterable[str], source: IO[bytes], target: IO[bytes]) -> None:
     """Encrypt all of `source` into an empty file that each recipient's key opens. Raises OSError and CorruptionError."""
-    import pyrage
-
     # The library ignores a failed last write, as on a full disk, so a throwaway key reads the result back.
     own = new_key()
     names = dict.fromkeys([*recipients, recipient_of(own)])

@@ -10,6 +10,9 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 from yarl import URL
+lazy from botocore.auth import S3SigV4Auth
+lazy from botocore.awsrequest import AWSRequest
+lazy from botocore.credentials import Credentials
 
 from nomadpy.backups import layout
 from nomadpy.backups.s3 import CONNECT_TIMEOUT_S, READ_TIMEOUT_S
@@ -34,10 +37,6 @@ def sign(
 
     The first call imports botocore, which blocks.
     """
-    from botocore.auth import S3SigV4Auth
-    from botocore.awsrequest import AWSRequest
-    from botocore.credentials import Credentials
-
     signed = {DIGEST: hashlib.sha256().hexdigest(), **(headers or {})}
     path = quote(f"/{layout.bucket_name(storage)}/{key}")
     url = f"{layout.endpoint(storage)}{path}?{urlencode(query or {}, quote_via=quote)}"

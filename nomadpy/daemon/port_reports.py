@@ -1,7 +1,6 @@
 """Client.ListPorts and Server.ListPorts: report this host's listening sockets and closed ports."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -9,9 +8,8 @@ from nomadpy.config.model import Config
 from nomadpy.models.network.exposure import HostPorts, HostPortsRequest
 from nomadpy.models.network.perimeter import BY_SETTING
 from nomadpy.rpc.dispatch import CallContext
-
-if TYPE_CHECKING:
-    from nomadpy.agent.perimeter.guard import PerimeterGuard
+lazy from nomadpy.agent.perimeter.guard import PerimeterGuard
+lazy from nomadpy.doctor.listeners import host_ports
 
 
 class PortReports:
@@ -38,6 +36,4 @@ class PortReports:
         return replace(report, closed=closed, problems=problems)
 
     def _scan(self) -> HostPorts:
-        from nomadpy.doctor.listeners import host_ports
-
         return host_ports(self._config)

@@ -13,6 +13,7 @@ from nomadpy.config.model import Config
 from nomadpy.doctor.findings import Finding
 from nomadpy.pki.pem import plain_pem
 from nomadpy.runtime.errors import ConfigError
+lazy from nomadpy.agent.dns.settings import dns_settings
 
 _DAY_S = 86_400
 EXPIRY_WARNING_S = 30 * _DAY_S
@@ -133,8 +134,6 @@ def check_security(config: Config) -> list[Finding]:
 
 def _open_resolvers(config: Config) -> str:
     """List the addresses at which other hosts can have any name resolved."""
-    from nomadpy.agent.dns.settings import dns_settings
-
     try:
         dns = dns_settings(config.client.options, ())
     except ValueError, ConfigError:  # The configuration check reports this.

@@ -4,6 +4,7 @@ import decimal
 from collections.abc import Callable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any
+lazy import difflib
 
 from nomadpy.hcl import expressions as ast
 from nomadpy.hcl.budget import Budget
@@ -402,8 +403,6 @@ class Evaluator:
 
 
 def _suggestion(name: str, known: Mapping[str, Any]) -> str:
-    import difflib
-
     close = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
     return f' Did you mean "{close[0]}"?' if close else ""
 

@@ -39,6 +39,7 @@ from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.images import PREFIX, ImageTarget, runs_on
 from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import each_line, one_line
+lazy from nomadpy.local import image_origins
 
 PARALLEL_LIMIT_VARIABLE = "COMPOSE_PARALLEL_LIMIT"
 DEFAULT_PARALLEL_LIMIT = 4
@@ -134,8 +135,6 @@ class ImageBuilder:
 
     def needs_own_login(self, tag: str) -> bool:
         """Whether only the user can pull an image."""
-        from nomadpy.local import image_origins
-
         return image_origins.needs_own_login(tag, self._target.registries, self._pulled)
 
     def pull_private(self, tag: str, *, may_be_stale: bool = False) -> LocalImage | None:
@@ -256,8 +255,6 @@ class ImageBuilder:
 
     def _is_own_build(self, source: ImageSource, docker: Docker, image: LocalImage) -> bool:
         """Whether the user's image of a tag is deployed instead of the registry's."""
-        from nomadpy.local import image_origins
-
         tag = source.tag
         pin = (self._pins or {}).get(tag)
         if pin and self._pull:
@@ -294,8 +291,6 @@ class ImageBuilder:
         return True
 
     def _pull_image(self, tag: str, reference: str) -> LocalImage:
-        from nomadpy.local import image_origins
-
         source = ImageSource(_name_of(tag), tag)
         foreign = None if self._usable_copy(tag) else self.inspected.get(tag)
         self._client.report(one_line(f"Pulling {reference}"), "image", tag)

@@ -8,6 +8,13 @@ from typing import Any, NamedTuple
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.local.text_input import read_job_text
+lazy from nomadpy.hcl.body_parser import parse_body
+lazy from nomadpy.hcl.config_parser import Part, read_json
+lazy from nomadpy.hcl.diagnostics import HclError, NamedText
+lazy from nomadpy.hcl.functions.library import library
+lazy from nomadpy.jobspec.hcl.job import parse_job
+lazy from nomadpy.local.file_functions import file_functions
+lazy from nomadpy.runtime.entropy import SystemEntropy
 
 _OPENING = re.compile(
     # Possessive, because backtracking into leading spaces and comments takes exponential time.
@@ -54,12 +61,6 @@ def _is_json_form(text: str) -> bool:
 
 def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the job and the submission to store with it. Raises CliError listing all errors."""
-    from nomadpy.hcl.diagnostics import HclError, NamedText
-    from nomadpy.hcl.functions.library import library
-    from nomadpy.jobspec.hcl.job import parse_job
-    from nomadpy.local.file_functions import file_functions
-    from nomadpy.runtime.entropy import SystemEntropy
-
     name = "standard input" if path == "-" else path
     files = [NamedText(file, read_job_text(file)) for file in given.files]
     environment = {
@@ -93,9 +94,6 @@ def parse(text: str, path: str, given: Variables) -> tuple[dict[str, Any], dict[
 
 def _declared(text: str) -> set[str]:
     """Return the names of the variables that a job file declares. The file is already known to parse."""
-    from nomadpy.hcl.body_parser import parse_body
-    from nomadpy.hcl.config_parser import Part, read_json
-
     if text.lstrip().startswith("{"):
         values = [e.value for e in read_json(text).body.entries if e.name.startswith("variable")]
         return {entry.name for part in values if isinstance(part, Part) for entry in part.entries}

@@ -23,6 +23,7 @@ from nomadpy.local.docker_cli import Docker, LocalImage
 from nomadpy.local.image_archive import read_archive
 from nomadpy.models.images import DIGEST, MAX_CONFIG_BYTES, MAX_IMAGE_BYTES, Blob
 from nomadpy.runtime.printable import one_line
+lazy from nomadpy.local.layer_receiver import receive_layers, receive_top_layers
 
 MIN_SKIPPED_BYTES = 16 << 20
 """With less to skip, `docker save` is faster than a push."""
@@ -71,7 +72,6 @@ class ImageExport:
         is_mostly_new = not self._image.in_containerd and skipped_bytes < 0.95 * self._image.size
         if not self._docker.ssh_url and (skipped_bytes < MIN_SKIPPED_BYTES or is_mostly_new):
             return None
-        from nomadpy.local.layer_receiver import receive_layers, receive_top_layers
 
         def accept(path: Path) -> bool:
             self._add(path.open("rb"), MAX_IMAGE_BYTES)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
+lazy import fcntl
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.config_directory import config_directory
@@ -76,8 +77,6 @@ def _read(path: Path) -> list[str]:
 
 def _remember(cluster_id: str, keys: Sequence[str]) -> tuple[Path, list[str]]:
     """Put the keys before those in the cluster's file, or create one if there are none. Return the file and its keys."""
-    import fcntl
-
     name = re.sub(r"\W", "", cluster_id)[:8]
     try:
         path = private_directory(_DIRECTORY) / f"{name}.key"

@@ -34,6 +34,8 @@ from nomadpy.runtime.files.atomic_file import replace_file
 from nomadpy.runtime.files.presence import exists
 from nomadpy.state.persistence import archive, persist
 from nomadpy.state.persistence.sharing import shareable
+lazy from nomadpy.backups import recovery_file
+lazy from nomadpy.backups.keys import state_keys
 
 KEY_VARIABLE = "NOMADPY_BACKUP_KEY_FILE"
 UPLOAD_S = 3600.0
@@ -144,9 +146,6 @@ class SnapshotSource:
 
 def _given_keys(path: Path) -> BackupKeys:
     """Return the keys in a key file or a recovery file. Raises ConfigError."""
-    from nomadpy.backups import recovery_file
-    from nomadpy.backups.keys import state_keys
-
     try:
         is_json = b"{" in path.read_bytes()[:16] if path.is_file() else False
     except OSError:  # BackupKeys explains it.

@@ -2,8 +2,10 @@
 
 import sys
 from typing import Any
+lazy import json
 
 from nomadpy.api_client.errors import CliError
+lazy from nomadpy.hcl.text_files import read_text
 
 MAX_MB = 256
 """The default limit, which only has to stop an endless input. It is twice a namespace's KV data, which `kv import` reads."""
@@ -14,8 +16,6 @@ def read_file(path: str, *, max_mb: int = 0) -> str:
 
     max_mb: the size limit, or 0 for MAX_MB. Raises CliError with the file name and the cause.
     """
-    from nomadpy.hcl.text_files import read_text
-
     name = "standard input" if path == "-" else path
     max_mb = max_mb or MAX_MB
     try:
@@ -48,7 +48,6 @@ def read_json(text: str, name: str) -> dict[str, Any]:
 
     Raises CliError with the location of a syntax error, or for a duplicate key.
     """
-    import json
 
     def once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         mapping = dict(pairs)

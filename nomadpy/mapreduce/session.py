@@ -11,6 +11,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.permission_errors import DENIED, explained
 from nomadpy.mapreduce.job import TASK
 from nomadpy.mapreduce.worker.protocol import CHUNK_BYTES, framed
+lazy from nomadpy.api_client.websocket import WebSocket
 
 SILENCE_S = 30.0
 _MAX_REPORT_BYTES = 1024 * 1024
@@ -31,8 +32,6 @@ class Session:
         self, settings: Settings, alloc_id: str, command: list[str], cancelled: Callable[[], bool]
     ) -> None:
         """`cancelled` is checked before each message, and therefore at least once per heartbeat."""
-        from nomadpy.api_client.websocket import WebSocket
-
         self._client = client = Client(settings)
         self._cancelled = cancelled
         query = {"task": TASK, "command": json.dumps(command), "tty": False}

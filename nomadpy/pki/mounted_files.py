@@ -8,6 +8,8 @@ import hashlib
 import re
 from typing import IO
 
+lazy from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
 SEALED_FILE = "sealed"
 """The file's name, in the image's root directory."""
 IV_BYTES = 16
@@ -44,8 +46,6 @@ def decrypt(key: str, source: IO[bytes], target: IO[bytes]) -> None:
 
 
 def _apply_cipher(key: str, iv: bytes, source: IO[bytes], target: IO[bytes]) -> None:
-    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-
     cipher = Cipher(algorithms.AES(bytes.fromhex(key)), modes.CTR(iv)).encryptor()
     while chunk := source.read(_CHUNK_BYTES):
         target.write(cipher.update(chunk))

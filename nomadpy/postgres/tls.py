@@ -3,8 +3,12 @@
 from datetime import timedelta
 from ipaddress import IPv4Address
 
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
+lazy from nomadpy.pki import certificate_authority as pki
 
 _DAYS = 30 * 365
 """Applications pin the CA, and its key is discarded, so neither may expire before the database does."""
@@ -12,11 +16,6 @@ _DAYS = 30 * 365
 
 def provide(database: Database) -> None:
     """Create them unless they exist. The certificate is also valid through `port-forward`."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric import ec
-
-    from nomadpy.pki import certificate_authority as pki
-
     if database.tls_key:
         return
     now_ns, key = SystemClock.now_ns(), ec.generate_private_key(ec.SECP256R1())

@@ -6,10 +6,9 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from asyncio.subprocess import Process
+from typing import Any
+lazy import asyncio
+lazy from asyncio.subprocess import Process
 
 _SHOWN_WORDS = 6
 _SHOWN_CHARACTERS = 1000
@@ -57,8 +56,6 @@ async def start_async(*command: str | os.PathLike[str], **options: Any) -> Proce
 
     asyncio would kill only the program, and then wait for its children to close the pipes.
     """
-    import asyncio
-
     start = asyncio.create_subprocess_exec(*command, **options)
     if not options.get("start_new_session"):
         return await start
@@ -82,8 +79,6 @@ async def run_async(
     max_bytes: the limit for each of stdout and stderr, or 0 for none.
     A timeout or cancellation kills the program. With `start_new_session`, its children never outlive this call.
     """
-    import asyncio
-
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     process = await start_async(*command, **pipes | options)
 

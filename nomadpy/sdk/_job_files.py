@@ -11,6 +11,12 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import NomadError, ValidationError
 from nomadpy.sdk._errors import warn
+lazy from nomadpy.jobspec.canonical.canonicalize import canonicalize
+lazy from nomadpy.jobspec.parsing.decode import decode
+lazy from nomadpy.jobspec.validation.error_list import format_errors
+lazy from nomadpy.local import hcl_job, job_file
+lazy from nomadpy.local.driver_fields import config_errors
+lazy from nomadpy.local.job_check import check_job
 
 
 def load_job(
@@ -20,10 +26,6 @@ def load_job(
     var_files: Sequence[str | os.PathLike[str]] = (),
 ) -> Job:
     """Read an HCL, JSON or YAML job file, as `nomadpy job run` does. Raises ValidationError."""
-    from nomadpy.jobspec.canonical.canonicalize import canonicalize
-    from nomadpy.jobspec.parsing.decode import decode
-    from nomadpy.local import hcl_job, job_file
-
     flags = {name: flag_value(value) for name, value in (variables or {}).items()}
     inputs = hcl_job.Variables(flags, tuple(os.fspath(file) for file in var_files))
     try:
@@ -59,10 +61,6 @@ def _unset_cluster_defaults(complete: dict[str, Any], written: dict[str, Any]) -
 
 def validate(job: Job) -> list[str]:
     """Return a job's warnings. Raises ValidationError with all errors, including those in driver options."""
-    from nomadpy.jobspec.validation.error_list import format_errors
-    from nomadpy.local.driver_fields import config_errors
-    from nomadpy.local.job_check import check_job
-
     if not isinstance(job, Job):
         raise ValidationError(
             f"Expected a Job, not a {type(job).__name__}. Use sdk.job() or sdk.load_job()."

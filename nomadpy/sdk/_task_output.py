@@ -6,7 +6,7 @@ import json
 import selectors
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nomadpy.api_client.permission_errors import DENIED, explained
 from nomadpy.models.allocations.allocation import AllocationListStub
@@ -21,9 +21,7 @@ from nomadpy.sdk._connection import Connection
 from nomadpy.sdk._errors import WaitTimeoutError
 from nomadpy.sdk._results import Output
 from nomadpy.sdk._transport import Transport
-
-if TYPE_CHECKING:
-    from nomadpy.api_client.websocket import WebSocket
+lazy from nomadpy.api_client.websocket import WebSocket
 
 MAX_EXEC_OUTPUT_MB = 256
 _HEARTBEAT_S = 10.0
@@ -80,8 +78,6 @@ def execute(
     deadline: Deadline,
 ) -> Output:
     """Run a command once. It is never retried, because nothing would deduplicate it."""
-    from nomadpy.api_client.websocket import WebSocket
-
     query = {"task": task, "command": json.dumps(command), "tty": False}
     with transport.connection() as connection, connection.open_socket() as socket:
         target = connection.target(f"/v1/client/allocation/{alloc_id}/exec", query)

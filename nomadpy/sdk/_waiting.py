@@ -20,6 +20,7 @@ from nomadpy.sdk._cancellation import Deadline
 from nomadpy.sdk._errors import JobFailedError, WaitTimeoutError
 from nomadpy.sdk._results import Submission
 from nomadpy.sdk._transport import Transport
+lazy from nomadpy.jobspec.releases import copies_of
 
 RECHECK_S = 10.0
 """How often a wait for a run checks whether its job was replaced."""
@@ -120,8 +121,6 @@ def _submitted_version(transport: Transport, change: Submission, current: Job) -
     """Return `current` if the job has at most been scaled since the change, or else the submitted version."""
     if current.job_modify_index <= change.index:
         return current
-    from nomadpy.jobspec.releases import copies_of
-
     versions = (
         transport.read(JobVersionsResponse, f"{job_path(current.id)}/versions").versions or []
     )

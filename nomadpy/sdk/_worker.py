@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from nomadpy.sdk._work import Work
+lazy from nomadpy.sdk._worker_server import serve_forever
 
 
 def serve(function: Callable[[Work], object]) -> None:
@@ -11,6 +12,4 @@ def serve(function: Callable[[Work], object]) -> None:
     What it returns is the run's stdout: text and bytes as they are, None as nothing, and anything else as JSON. An exception
     fails the run, which is then retried, unless it is a ValidationError. Concurrent runs get a thread each.
     """
-    from nomadpy.sdk._worker_server import serve_forever
-
     serve_forever(function)

@@ -35,6 +35,7 @@ from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.record import Record, WrittenMounts, mount_key
 from nomadpy.stacks.release_files import imported_paths
 from nomadpy.stacks.requests import Row, live_allocations
+lazy from nomadpy.api_client.websocket import WebSocket
 
 _EXEC_TIMEOUT_S = 20
 _REPORTED_DIRECTORY = re.compile(UNSAVED_DATA_TEXT.format("(.+?)"))
@@ -346,8 +347,6 @@ def _is_unchanged(client: Client, job: Job, loss: Discarded, directory: str) -> 
 
 
 def _is_empty(client: Client, job: Job, loss: Discarded) -> bool:
-    from nomadpy.api_client.websocket import WebSocket
-
     command = json.dumps(["ls", "-A", f"{loss.target}/"])
     query = {"namespace": job.namespace, "task": loss.task, "command": command, "tty": False}
     target = client.target(f"/v1/client/allocation/{loss.alloc_id}/exec", query)

@@ -13,6 +13,8 @@ import sys
 from typing import Any
 
 import requests
+lazy import apprise
+lazy import psutil
 
 from nomadpy.models.cluster.alerts import Delivery, Reach
 from nomadpy.models.network.addresses import destination_of
@@ -107,8 +109,6 @@ class _Worker:
 
 def _is_own(host: str) -> bool:
     """Whether this host has the address. A server can have public addresses that it does not advertise."""
-    import psutil
-
     own = (entry.address for entries in psutil.net_if_addrs().values() for entry in entries)
     return destination_of(host) in map(destination_of, own)
 
@@ -131,8 +131,6 @@ def _request(delivery: Delivery) -> str:
 
 
 def _notify(delivery: Delivery) -> str:
-    import apprise
-
     output = io.StringIO()
     logger = logging.getLogger("apprise")
     logger.handlers = [logging.StreamHandler(output)]

@@ -13,6 +13,7 @@ from nomadpy.runtime import logs
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.metrics import Registry
 from nomadpy.tracing.spans import Attributes, Span
+lazy from nomadpy.tracing.otlp import OtlpSender
 
 log = logs.get(__name__)
 
@@ -45,8 +46,6 @@ def otlp_sender(
     require_sdk()
     if ca_file and not (os.path.isfile(ca_file) and os.access(ca_file, os.R_OK)):
         raise ConfigError(f"tracing.ca_file {ca_file} is not a readable file")
-    from nomadpy.tracing.otlp import OtlpSender
-
     return OtlpSender(endpoint, headers, ca_file, resource).send
 
 

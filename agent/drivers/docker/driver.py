@@ -104,6 +104,7 @@ from nomadpy.models.nodes.node import DOCKER_OPTIONS_ATTRIBUTE
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime import logs
 from nomadpy.runtime.clock import Clock
+lazy from nomadpy.agent.drivers.docker.image.releases import DockerReleases
 
 log = logs.get(__name__)
 
@@ -327,8 +328,6 @@ class DockerDriver:
 
     def release_engine(self) -> ReleaseEngine:
         """See ServesReleases."""
-        from nomadpy.agent.drivers.docker.image.releases import DockerReleases
-
         return DockerReleases(self._engine, self._images, self._policy)
 
     def keep_images(self, needed: NeededImagesQuery) -> None:

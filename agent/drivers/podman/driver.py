@@ -7,7 +7,7 @@ import asyncio
 import os
 import re
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -40,9 +40,7 @@ from nomadpy.agent.drivers.podman.config import (
 )
 from nomadpy.models.nodes.stats import ResourceUsage
 from nomadpy.runtime.clock import Clock
-
-if TYPE_CHECKING:
-    from nomadpy.agent.drivers.podman.service import PodmanService
+lazy from nomadpy.agent.drivers.podman.service import PodmanService
 
 _NAME = re.compile(r"[\w-]{1,64}", re.ASCII)
 
@@ -244,8 +242,6 @@ class PodmanDriver:
         return self._socket_name(task.config)
 
     def _service(self, name: str) -> PodmanService:
-        from nomadpy.agent.drivers.podman.service import PodmanService
-
         if name not in self._services:
             # Each service has its own images, and so its own list of pulled ones.
             state_dir = self._state_dir and os.path.join(self._state_dir, f"podman-{name}")

@@ -45,6 +45,7 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.event_loop.notifier import ChangeNotifier
 from nomadpy.runtime.event_loop.ticks import until_tick_s
 from nomadpy.runtime.network.interface_scan import InterfaceScan
+lazy from nomadpy.agent.resets.resetter import ConnectionResetter, HostConnections
 
 log = logs.get(__name__)
 
@@ -206,8 +207,6 @@ class NodeProxy:
         while not (self._runs or self._has_routes.is_set() or self._residents.all()):
             changes = [self._feed_updated.upcoming, self._residents.changes.upcoming]
             await _wait_for_any([*changes, self._has_routes], within_s=WAIT_S)
-        from nomadpy.agent.resets.resetter import ConnectionResetter, HostConnections
-
         host = HostConnections(self._residents.all)
         await ConnectionResetter(host, self._caller, self._proof, self._entropy).run()
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from nomadpy.runtime import libc
 from nomadpy.runtime.files.atomic_file import sync_path
+lazy from nomadpy.agent.volumes.capture.tree import xattr_names
 
 _STAGING, _MARKER = ".nomadpy-restore", ".nomadpy-restore-incomplete"
 _HOLE_BYTES, _PAGE_BYTES = 256 << 10, 4096
@@ -66,8 +67,6 @@ def replace_files(volume: Path) -> None:
 
 
 def _attribute_names(path: Path | str) -> list[str]:
-    from nomadpy.agent.volumes.capture.tree import xattr_names
-
     return xattr_names(os.fsencode(path))
 
 

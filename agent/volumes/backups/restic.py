@@ -20,7 +20,6 @@ from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import msgspec
@@ -41,9 +40,10 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.event_loop.clock_jumps import is_future
 from nomadpy.runtime.network.http_proxy import ProxyRule
 from nomadpy.runtime.units import SECOND
-
-if TYPE_CHECKING:
-    from nomadpy.agent.volumes.backups.repair import Repair
+lazy from nomadpy.agent.volumes.backups import stale_locks
+lazy from nomadpy.agent.volumes.backups.repair import Repair
+lazy from nomadpy.backups import outages
+lazy from nomadpy.backups.s3 import StorageError
 
 log = logs.get(__name__)
 
@@ -189,8 +189,6 @@ class Repository:
             await repair.set_aside_conflicting_keys()
 
     def _repair(self) -> Repair:
-        from nomadpy.agent.volumes.backups.repair import Repair
-
         self._check_writable()
         return Repair(self._namespace, self._environment, self._attempt)
 
@@ -394,9 +392,6 @@ class Repository:
 
     async def _attempt(self, *words: str, confine: str = "", wait_s: float = LOCK_WAIT_S) -> bytes:
         """Retry while another node has locked the repository."""
-        from nomadpy.backups import outages
-        from nomadpy.backups.s3 import StorageError
-
         if words[0] not in _READS:
             self._check_writable()
         elif _READ_ONLY in self._environment:
@@ -433,8 +428,6 @@ class Repository:
         return output
 
     async def _remove_stale_locks(self, program: str, error: str) -> None:
-        from nomadpy.agent.volumes.backups import stale_locks
-
         async def restic(*words: str) -> bytes:
             return (await _run([program, "--quiet", *words], self._environment, ""))[0]
 

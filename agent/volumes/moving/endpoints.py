@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -21,10 +20,9 @@ from nomadpy.rpc.caller import Stream
 from nomadpy.rpc.methods import moving
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NotFoundError
-
-if TYPE_CHECKING:
-    from nomadpy.agent.volumes.capture.node import Captures
-    from nomadpy.agent.volumes.moving.transfers import Transfers
+lazy from nomadpy.agent.volumes.capture.node import Captures
+lazy from nomadpy.agent.volumes.moving.digests import digest_directory
+lazy from nomadpy.agent.volumes.moving.transfers import Transfers
 
 _CONCURRENT_DIGESTS = 2
 """Large or hung volumes must not take all of the agent's threads."""
@@ -41,8 +39,6 @@ def serve_moving(
     digest_slots = asyncio.Semaphore(_CONCURRENT_DIGESTS)
 
     def transfers() -> Transfers:
-        from nomadpy.agent.volumes.moving.transfers import Transfers
-
         return Transfers(docker, volumes, captures(), guard)
 
     async def describe(_context: object, request: ComposeProjectRequest) -> Answer:
@@ -55,8 +51,6 @@ def serve_moving(
         await transfers().export(request, stream)
 
     async def digest(_context: object, request: DigestRequest) -> Answer:
-        from nomadpy.agent.volumes.moving.digests import digest_directory
-
         wanted = request.namespace, request.volume_id
         record = next((row for row in volumes.ready() if (row.namespace, row.id) == wanted), None)
         if record is None:

@@ -19,6 +19,7 @@ from nomadpy.rpc.method import Method, StreamMethod
 from nomadpy.rpc.methods import frameworks
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
+lazy from nomadpy.api.mesos import scheduler
 
 log = logs.get(__name__)
 
@@ -99,8 +100,6 @@ def _stream(method: StreamMethod[calls.Read]) -> StreamHandler:
 
 async def mesos_scheduler(api: Api, request: web.Request) -> web.StreamResponse:
     """POST /api/v1/scheduler."""
-    from nomadpy.api.mesos import scheduler
-
     return await scheduler.handle(api, request)
 
 

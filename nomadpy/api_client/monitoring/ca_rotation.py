@@ -7,6 +7,7 @@ from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+lazy from nomadpy.api_client.contexts import get_context, save_context
 
 Row = dict[str, Any]
 
@@ -75,8 +76,6 @@ def current_certificates(client: Client, saved: Sequence[bytes]) -> list[bytes]:
 
 def update_context(client: Client) -> bool:
     """Replace the retired CAs in the client's context, and return whether there were any."""
-    from nomadpy.api_client.contexts import get_context, save_context
-
     context = get_context(client.settings.context)
     before = CERTIFICATE.findall(context.ca_pem.encode())
     after = current_certificates(client, before)

@@ -6,14 +6,12 @@ import itertools
 import json
 import select
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.printable import one_line
-
-if TYPE_CHECKING:
-    from nomadpy.api_client.websocket import WebSocket
+lazy from nomadpy.api_client.websocket import WebSocket
 
 _HEARTBEAT_S = 10.0
 _MAX_ERROR_BYTES = 2000
@@ -34,8 +32,6 @@ def stream(
     warns: bool = False,
 ) -> Iterator[bytes]:
     """Yield a command's stdout, and b"" while it is silent. warns: show its stderr as a warning if it succeeds. Raises CliError."""
-    from nomadpy.api_client.websocket import WebSocket
-
     query = {"task": task, "command": json.dumps(command), "tty": False}
     target, errors = client.target(f"/v1/client/allocation/{alloc_id}/exec", query), b""
     try:

@@ -17,6 +17,7 @@ from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.alerts import LOST_HOST, RUNS_CHANNEL, SECRET_PREFIX
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import each_line, one_line
+lazy from nomadpy.hcl.suggest import did_you_mean
 
 Json = dict[str, Any]
 
@@ -233,7 +234,6 @@ def add_silence(call: Call) -> int:
 
 def _warn_if_unmatched(call: Call, pattern: str, kind: str) -> None:
     """A silence often precedes its alert, so an existing job, host or volume also counts as a match."""
-    from nomadpy.hcl.suggest import did_you_mean
 
     def read(path: str, **query: str) -> list[Json]:
         with contextlib.suppress(CliError):  # The silence exists either way.

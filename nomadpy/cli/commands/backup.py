@@ -25,6 +25,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line, size
 from nomadpy.runtime.units import interval_in_words
+lazy from nomadpy.restore import key_rotation
 
 _SHORT_ID = 8
 _DETACH = Flag("detach", "Do not wait for the results.")
@@ -218,8 +219,6 @@ def write_recovery_file(call: Call) -> int:
 )
 def rotate_keys(call: Call) -> int:
     """Rotate the encryption keys."""
-    from nomadpy.restore import key_rotation
-
     client = call.client
     options = call.options
     target = backups.RecoveryTarget(

@@ -3,6 +3,7 @@
 from nomadpy.cli.commands.node.faults import FORMS
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, many, number, text
+lazy from nomadpy.cli.commands import chaos_cluster, chaos_run
 
 NO_VERDICT = 3
 
@@ -207,8 +208,6 @@ NO_VERDICT = 3
 )
 def chaos(call: Call) -> int:
     """Inject faults to test a service's resilience."""
-    from nomadpy.cli.commands import chaos_cluster, chaos_run
-
     if "clean" in call.options.given:
         chaos_cluster.clean(call)
         return 0

@@ -24,6 +24,9 @@ from nomadpy.local.application import application_files
 from nomadpy.models.faults import POWER_CUT, VOLUME_FULL
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.units import SECOND
+lazy from nomadpy.cli.commands.importing import sources_of
+lazy from nomadpy.cli.commands.up import deploy_preview
+lazy from nomadpy.stacks.building.previews import original_stack, preview_stack, remove_preview
 
 PREVIEW_TTL_S = 4 * 3600
 """The servers delete a preview this long after its schedule, in case this command is killed."""
@@ -39,10 +42,6 @@ class TemporaryPreview(NamedTuple):
 @contextlib.contextmanager
 def temporary_preview(call: Call, options: Options) -> Iterator[TemporaryPreview]:
     """Keep a copy of the project deployed during the block. Raises CliError."""
-    from nomadpy.cli.commands.importing import sources_of
-    from nomadpy.cli.commands.up import deploy_preview
-    from nomadpy.stacks.building.previews import original_stack, preview_stack, remove_preview
-
     if call.options.on("dry-run"):
         raise UsageError("-dry-run cannot plan a -preview, which would have to be deployed first")
     if any(fault.own_timer for fault in options.faults.values()):

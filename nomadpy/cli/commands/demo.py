@@ -3,6 +3,7 @@
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.unsupported import require_linux
+lazy from nomadpy.demo.show import show
 
 
 @command(
@@ -16,6 +17,4 @@ from nomadpy.cli.core.unsupported import require_linux
 def demo(call: Call) -> int:
     """Run a demo cluster on this machine."""
     require_linux()
-    from nomadpy.demo.show import show
-
     return show(once=call.options.on("once"))

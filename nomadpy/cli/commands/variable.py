@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 from urllib.parse import quote
+lazy import json
 
 from nomadpy.api_client.client import Client, Response
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
@@ -262,8 +263,6 @@ def described(call: Call, words: list[str]) -> dict[str, Any]:
 
 def decoded(client: Client, answer: Response, doing: str) -> Any:
     """Return a response's JSON body, or None if it is empty. Raises ApiError for any status other than 2xx."""
-    import json
-
     if not 200 <= answer.status < 300:
         raise client.failed(answer, doing)
     return json.loads(answer.body) if answer.body else None
@@ -355,8 +354,6 @@ def _file(path: str) -> str:
 def _send(
     call: Call, method: str, path: str, variable: dict[str, Any], query: dict[str, Any]
 ) -> Response:
-    import json
-
     try:
         data = json.dumps(variable).encode()
         data.decode("ascii")
@@ -366,8 +363,6 @@ def _send(
 
 
 def _explain_conflict(response: Response, check: int | None, *, force: bool) -> NoReturn:
-    import json
-
     other = json.loads(response.body)
     current_index = other["ModifyIndex"]
     if check is None or (not current_index and not check):

@@ -8,6 +8,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.output import short
 from nomadpy.runtime.printable import one_line
+lazy from nomadpy.hcl.suggest import did_you_mean
 
 _NAMED = 5
 _MAX_COMPARED = 1000
@@ -51,8 +52,6 @@ def known_ids(client: Client, path: str, typed: str) -> str:
 
 def similar_name(client: Client, path: str, typed: str) -> str:
     """Return a sentence, with a leading space, about the node or job that the user may have meant, or ""."""
-    from nomadpy.hcl.suggest import did_you_mean
-
     is_node = path == "/v1/nodes"
     if not is_node and path not in ("/v1/jobs", "/v1/allocations", "/v1/deployments"):
         return ""

@@ -2,6 +2,7 @@
 
 import json
 from typing import Any, NamedTuple
+lazy import base64
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
@@ -9,6 +10,7 @@ from nomadpy.cli.core.output import warn
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.local.hcl_job import Variables
 from nomadpy.local.job_file import add_locations, read_job
+lazy from nomadpy.local.job_check import check_job
 
 
 class JobFile(NamedTuple):
@@ -31,8 +33,6 @@ class JobFile(NamedTuple):
         """Build the error for a job that the servers rejected. The response omits warnings, so compute them locally."""
         if " occurred:\n" not in error.body:
             return error
-        from nomadpy.local.job_check import check_job
-
         self.show_warnings(format_warnings(check_job(self.job)[1]))
         return CliError(self.annotate(str(error)), status=error.status)
 
@@ -59,7 +59,6 @@ def ask_its_region(client: Client, job: dict[str, Any], answer: dict[str, Any]) 
 
 def as_json(job: dict[str, Any]) -> str:
     """Return a job as API JSON, for -output."""
-    import base64
 
     def encode(value: object) -> str:
         if isinstance(value, bytes):

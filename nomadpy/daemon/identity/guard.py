@@ -26,6 +26,8 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.ticks import next_tick
 from nomadpy.runtime.files.data_dir_lock import lock_data_dir
+lazy from nomadpy.agent.state.local_state import SQLiteState
+lazy from nomadpy.daemon.host_cleanup import clean_up
 
 log = logs.get(__name__)
 
@@ -141,8 +143,6 @@ class IdentityGuard:
             self._record = record
 
     async def _stop_workloads(self) -> None:
-        from nomadpy.daemon.host_cleanup import clean_up
-
         def report(step: str) -> None:
             log.info("stopping this copy's workloads", step=step)
 
@@ -180,8 +180,6 @@ class IdentityGuard:
 
 
 async def _stored_credentials(state_dir: Path) -> tuple[str, str]:
-    from nomadpy.agent.state.local_state import SQLiteState
-
     state = SQLiteState(state_dir / "client.db")
     try:
         identity = await state.node()

@@ -8,7 +8,6 @@ import asyncio
 import collections
 import contextlib
 import dataclasses
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -19,9 +18,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import faults
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import DeadlineError, InvalidRequestError, NomadError, NotFoundError
-
-if TYPE_CHECKING:
-    from nomadpy.server.server import Server
+lazy from nomadpy.server.applications.faults.endpoints import shorten_announcement
+lazy from nomadpy.server.server import Server
 
 log = logs.get(__name__)
 
@@ -108,8 +106,6 @@ class ActiveFaults:
 
 def serve_board(server: Server) -> None:
     """Create a server's fault list and register its RPC methods."""
-    from nomadpy.server.applications.faults.endpoints import shorten_announcement
-
     board = ActiveFaults()
 
     async def report(_: CallContext, request: FaultReport) -> FaultReportReply:

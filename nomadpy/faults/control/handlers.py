@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -39,9 +39,8 @@ from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
 from nomadpy.server.server_routing import routed_to_server
-
-if TYPE_CHECKING:
-    from nomadpy.server.server import Server
+lazy from nomadpy.agent.runner.task_runner import TaskNotRunningError
+lazy from nomadpy.server.server import Server
 
 log = logs.get(__name__)
 
@@ -202,8 +201,6 @@ class SelfFaults:
             log.warning("failed to announce a fault, so it may raise alerts", error=error.message)
 
     async def _kill_task(self, request: FaultStart) -> None:
-        from nomadpy.agent.runner.task_runner import TaskNotRunningError
-
         target = request.job, request.namespace or DEFAULT_NAMESPACE
         # Random IDs shuffle the replicas.
         for runner in sorted(self._runners().values(), key=lambda _: self._entropy.uuid()):

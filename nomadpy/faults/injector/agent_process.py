@@ -11,6 +11,8 @@ import os
 import signal
 from collections.abc import AsyncIterator
 
+lazy import psutil
+
 from nomadpy.faults.injector.instructions import Measure, Order, lock_path
 
 END_S = 60.0
@@ -67,8 +69,6 @@ def is_alive(order: Order) -> bool:
 
 
 def _is_stopped(order: Order) -> bool:
-    import psutil
-
     with contextlib.suppress(psutil.Error):
         return bool(psutil.Process(order.agent.pid).status() == psutil.STATUS_STOPPED)
     return False

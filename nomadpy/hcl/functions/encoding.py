@@ -9,6 +9,9 @@ from decimal import Decimal
 from typing import Any
 from urllib.parse import quote_plus
 
+lazy from cryptography.hazmat.primitives.asymmetric import padding, rsa
+lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
 from nomadpy.hcl.functions.json_text import json_text
 from nomadpy.hcl.functions.signature import Function, FunctionError, Parameter, text
 from nomadpy.hcl.values import NUMBERS, ListOf, from_plain
@@ -91,9 +94,6 @@ def _rsa_decrypt(value: str, key: str) -> str:
         data = base64.b64decode(value, validate=True)
     except (binascii.Error, ValueError) as cause:
         raise FunctionError("failed to decode input: cipher text must be base64-encoded") from cause
-    from cryptography.hazmat.primitives.asymmetric import padding, rsa
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
     try:
         private = load_pem_private_key(key.encode(), None)
         if not isinstance(private, rsa.RSAPrivateKey):

@@ -4,6 +4,8 @@ import base64
 from collections.abc import Callable
 from decimal import Decimal
 
+lazy import bcrypt as library
+
 from nomadpy.hcl.functions.signature import Function, FunctionError, number, text, whole
 
 _COST = 10
@@ -18,8 +20,6 @@ def bcrypt(random_bytes: Callable[[int], bytes]) -> Function:
     """Return the function. `random_bytes` generates its salts."""
 
     def run(password: str, *costs: Decimal) -> str:
-        import bcrypt as library
-
         if len(costs) > 1:
             raise FunctionError("bcrypt() takes no more than two arguments")
         cost = whole(costs[0], "cost") if costs else _COST

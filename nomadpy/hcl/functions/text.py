@@ -15,6 +15,7 @@ from nomadpy.hcl.functions.signature import (
     whole,
 )
 from nomadpy.hcl.values import ListOf
+lazy from nomadpy.runtime import regexp
 
 _TOO_LONG = "the result is too long"
 
@@ -72,8 +73,6 @@ def _replace(value: str, old: str, new: str, *, limit: int) -> str:
 
 
 def _regex_replace(value: str, pattern: str, new: str, *, limit: int) -> str:
-    from nomadpy.runtime import regexp
-
     try:
         compiled = regexp.with_groups(pattern)
     except ValueError as cause:

@@ -3,6 +3,8 @@
 import re
 from typing import Any
 
+lazy import yaml
+
 from nomadpy.hcl.functions.json_text import json_text
 from nomadpy.hcl.functions.signature import Function, FunctionError, Parameter, text
 from nomadpy.hcl.values import NUMBERS
@@ -20,8 +22,6 @@ _TEXT = "tag:yaml.org,2002:str"
 
 
 def _decode(source: str, *, limit: int) -> Any:
-    import yaml
-
     try:
         node = yaml.compose(source, Loader=yaml.SafeLoader)
     except yaml.YAMLError as cause:

@@ -1,14 +1,11 @@
 """Find templates and secret blocks that will fail or block because of unsupported functions or unreadable variables."""
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from nomadpy.jobspec.findings.blocks import Block, quoted
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.vault_paths import VARIABLE_PREFIX
-
-if TYPE_CHECKING:
-    from nomadpy.jobspec.template.check import TemplateCheck
+lazy from nomadpy.jobspec.template.check import TemplateCheck, check_template
 
 MAX_CHARACTERS = 4 << 20
 MAX_ACTIONS = 10_000
@@ -21,8 +18,6 @@ def in_templates(
     """Yield findings with their locations, once per function and template. more: an extra check for parsed templates."""
     if not templates:
         return
-    from nomadpy.jobspec.template.check import check_template
-
     checked: dict[tuple[str, str, str], TemplateCheck] = {}
     characters = actions = 0
     for block in templates:

@@ -26,6 +26,7 @@ from gotpl.parse.semantic import BUILTIN_FUNCTIONS
 from gotpl.runtime.gofmt import sprintf
 from gotpl.runtime.sync_vm import format_value
 from gotpl.runtime.values import INVALID, UNTYPED_NIL
+lazy from gotpl.funcs.sprig import hermetic_text_func_map
 
 __all__ = [
     "BUILTIN_FUNCTIONS",
@@ -57,6 +58,4 @@ for _name in ("_NUMBER_PATTERN", "_COMPLEX_PATTERN"):
 
 def sprig_functions(**sources: Any) -> Mapping[str, Any]:
     """Return the Sprig functions for a clock and entropy source. They are slow to import, and the CLI's `-t` flag does not use them."""
-    from gotpl.funcs.sprig import hermetic_text_func_map
-
     return hermetic_text_func_map(**sources)

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
+lazy import re2
 
 from nomadpy.jobspec.validation.patterns import valid_label
 from nomadpy.models.network.ingress import is_valid_path
@@ -145,8 +146,6 @@ def _path_errors(block: Middleware) -> Iterator[str]:
 
 
 def _regex_error(rule: Rewrite) -> str:
-    import re2
-
     if not re.fullmatch(r"[!-~]{1,512}", rule.regex):
         return "regex must be 1 to 512 ASCII characters, without spaces"
     if _REGEX_PIECE.sub("", rule.regex):

@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+lazy from cryptography import x509
+
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.polling import poll
@@ -210,8 +212,6 @@ def _local_address(config: Config) -> str:
 
 
 def _has_expired(certificate: Path) -> bool:
-    from cryptography import x509
-
     try:
         parsed = x509.load_pem_x509_certificate(certificate.read_bytes())
     except ValueError, x509.InvalidVersion:

@@ -16,6 +16,7 @@ from nomadpy.state.persistence import archive
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.trust import revocations
+lazy from nomadpy.daemon.setup.transit_keys import open_keyring
 
 
 def new_cluster_warning(state: Snapshot, created: str) -> str:
@@ -79,8 +80,6 @@ class Backup:
 
     def authority(self, config: Config) -> RootKey:
         """Return the decrypted CA. Raises CliError unless `config` can also decrypt the keyring."""
-        from nomadpy.daemon.setup.transit_keys import open_keyring
-
         try:
             keyring = open_keyring(keyring_settings(config))
             for key in self._root_keys:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from nomadpy.runtime.descriptors import open_fd
 from nomadpy.runtime.files.presence import exists
+lazy from nomadpy.runtime import libc
 
 _ABANDONED_S = 600
 
@@ -66,8 +67,6 @@ def remove_file(path: Path) -> None:
 
 def sync_file_system(path: Path) -> None:
     """Flush the file system of `path`, or of its nearest readable parent, for files that others wrote. Raises OSError."""
-    from nomadpy.runtime import libc
-
     readable = next((part for part in (path, *path.parents) if os.access(part, os.R_OK)), path)
     with open_fd(readable, os.O_RDONLY) as descriptor:
         libc.syncfs(descriptor)

@@ -19,6 +19,7 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.stored_inputs import read_projects
+lazy from nomadpy.local import registries
 
 
 def running_uploads(client: Client, state: StackState) -> dict[str, str]:
@@ -46,8 +47,6 @@ class PrivateImages:
 
     def resolve(self, query: TagQuery, known: Collection[ImagePin]) -> TagResult | None:
         """Pull and upload the image that a tag names now. Returns None if the nodes should resolve the tag."""
-        from nomadpy.local import registries
-
         tag = query.tag
         if not self.includes(tag):
             return None

@@ -13,6 +13,8 @@ from nomadpy.models.replies import JobRollbackPlan
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.operations.job_hints import warn_of_split_stack
 from nomadpy.stacks.requests import job_versions
+lazy from nomadpy.stacks.data_changes import detached, returns_to_earlier_data
+lazy from nomadpy.stacks.release_files import changed_files, edited_variables
 
 
 def plan_job_rollback(
@@ -48,9 +50,6 @@ def _check_stack_job(
     target = next((job for job in versions if job.version == version), None)
     if target is None or STACK_KEY not in (target.meta or {}):
         return
-    from nomadpy.stacks.data_changes import detached, returns_to_earlier_data
-    from nomadpy.stacks.release_files import changed_files, edited_variables
-
     for change in changed_files(client, versions[0], target):
         client.warn(each_line([f"The rollback reverts the {change.kind} {change.target}"]))
     losses = [

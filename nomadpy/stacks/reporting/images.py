@@ -15,6 +15,7 @@ from nomadpy.models.registries import parse_image
 from nomadpy.runtime.printable import in_sentence
 from nomadpy.stacks.deployed import mounts_of
 from nomadpy.stacks.jobs import job_tasks
+lazy from nomadpy.local import registries
 
 
 class ReleaseImage(Wire, frozen=True):
@@ -109,8 +110,6 @@ def check_private_images(images: Sequence[ServiceImage], jobs: Sequence[Job]) ->
 
 
 def _checked_privately(row: ServiceImage, pin: ImagePin) -> ServiceImage:
-    from nomadpy.local import registries
-
     if not pin.has_registry_digest:
         problem = "the release did not record its digest, which `nomadpy up -pull` does"
         return replace(row, latest="", check_problem=problem)

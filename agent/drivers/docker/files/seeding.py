@@ -22,6 +22,7 @@ from nomadpy.agent.drivers.docker.engine import DockerEngine
 from nomadpy.agent.drivers.docker.volume_options import bind_volume
 from nomadpy.runtime import libc
 from nomadpy.runtime.files.atomic_file import replace_file, sync_path
+lazy from nomadpy.agent.drivers.docker.files.partial_copy import discard_if_partial
 
 __all__ = ["Seeder"]
 
@@ -82,8 +83,6 @@ class Seeder:
         self, task: TaskConfig, image: str, source: str, target: str
     ) -> bool:
         """Empty the volume, provided that the image has everything in it."""
-        from nomadpy.agent.drivers.docker.files.partial_copy import discard_if_partial
-
         scratch = await asyncio.to_thread(tempfile.mkdtemp, prefix="seed-", dir=self._state_dir)
         try:
             # Docker gives this directory the image's permissions, so its parent keeps it private.

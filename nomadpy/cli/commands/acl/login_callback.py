@@ -11,6 +11,7 @@ import threading
 from types import TracebackType
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
+lazy import webbrowser
 
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.runtime.entropy import SystemEntropy
@@ -133,8 +134,6 @@ def open_browser(url: str) -> bool:
     graphical = os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
     if sys.platform.startswith("linux") and not (graphical or os.environ.get("BROWSER")):
         return False
-    import webbrowser
-
     with contextlib.suppress(OSError, webbrowser.Error):
         return webbrowser.open(url)
     return False

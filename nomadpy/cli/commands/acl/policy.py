@@ -9,6 +9,9 @@ from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.id_lookup import note_hidden
 from nomadpy.cli.core.output import pairs, say, section, table, warn
 from nomadpy.local.text_input import read_file
+lazy from nomadpy.acl.policy import check_rules
+lazy from nomadpy.hcl.diagnostics import HclError
+lazy from nomadpy.runtime.errors import InvalidRequestError
 
 
 @command(
@@ -143,10 +146,6 @@ def _is_management(client: Client) -> bool:
 
 def _raise_rule_errors(rules: str, name: str, doing: str) -> None:
     """Raise CliError with the errors in rejected rules, adding the file name, which the server does not know."""
-    from nomadpy.acl.policy import check_rules
-    from nomadpy.hcl.diagnostics import HclError
-    from nomadpy.runtime.errors import InvalidRequestError
-
     try:
         check_rules(rules, name=name)
     except HclError as problem:

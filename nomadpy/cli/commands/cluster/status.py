@@ -12,6 +12,7 @@ from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.output import age, now_ns, pairs, say, section, short, stamp, table, until
 from nomadpy.models.gotime import to_ns
 from nomadpy.provisioning import upgrade_snapshots
+lazy from nomadpy.local import snapshot_keys
 
 Json = dict[str, Any]
 
@@ -114,8 +115,6 @@ def _show(call: Call, cluster: Json) -> None:
 )
 def finalize(call: Call) -> int:
     """Finalize."""
-    from nomadpy.local import snapshot_keys
-
     result = call.client.put("/v1/cluster/finalize", doing="finalizing the upgrade")
     before, after = result["PreviousLogFormat"], result["LogFormat"]
     is_formatted = call.formatted(result)

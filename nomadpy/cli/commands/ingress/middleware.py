@@ -9,6 +9,7 @@ from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.id_lookup import say_no_variables
 from nomadpy.cli.core.output import say, stamp, table
 from nomadpy.models.network.middleware import DEFINITION_ITEM, DEFINITIONS, Middleware, plain_name
+lazy from nomadpy.cli.commands.ingress.definitions import read_definitions
 
 
 @command(
@@ -20,8 +21,6 @@ from nomadpy.models.network.middleware import DEFINITION_ITEM, DEFINITIONS, Midd
 )
 def apply(call: Call) -> int:
     """Define named middleware."""
-    from nomadpy.cli.commands.ingress.definitions import read_definitions
-
     for name, blocks in read_definitions(call.operand()).items():
         define(call.client, name, blocks)
     return 0

@@ -16,6 +16,8 @@ from nomadpy.cli.files import job_file
 from nomadpy.cli.files.variable_flags import VARIABLES, as_given, variables
 from nomadpy.jobspec.diff_text import diff_lines
 from nomadpy.runtime.printable import each_line, one_line
+lazy from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
+lazy from nomadpy.local.job_check import check_job
 
 CHANGES = 1
 
@@ -159,9 +161,6 @@ def validate(call: Call) -> int:
 
 def _validate_locally(job: dict[str, Any], namespace: str) -> dict[str, str]:
     """Validate without an agent, returning a result in the API's response format."""
-    from nomadpy.jobspec.validation.error_list import format_errors, format_warnings
-    from nomadpy.local.job_check import check_job
-
     errors, notes = check_job(job, namespace)
     return {"Error": format_errors(errors) if errors else "", "Warnings": format_warnings(notes)}
 

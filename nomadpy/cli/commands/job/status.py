@@ -24,6 +24,8 @@ from nomadpy.cli.core.open_ui import UI, job_page, open_page
 from nomadpy.cli.core.output import age, pairs, say, say_json, section, short, stamp, table, warn
 from nomadpy.cli.progress.deployment_rows import deployed_table, waiting_lines
 from nomadpy.runtime.printable import each_line, one_line
+lazy from nomadpy.local.hcl_job import run_with
+lazy from nomadpy.models.network.secret_tags import REDACTED
 
 Row = dict[str, Any]
 _SUMMARY = ("Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unknown")
@@ -241,9 +243,6 @@ def _source(call: Call, stub: Row, version: str) -> str:
             "Source is stored only for jobs submitted with `nomadpy job run`."
         ) from error
     source = str(submission["Source"]).removesuffix("\n")
-    from nomadpy.local.hcl_job import run_with
-    from nomadpy.models.network.secret_tags import REDACTED
-
     if source == REDACTED:
         raise CliError(
             f'The source of job "{stub["ID"]}" may contain secrets, so reading it requires submit-job or '

@@ -6,6 +6,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.cli.core.output import section, warn
 from nomadpy.runtime.printable import each_line
+lazy from nomadpy.stacks.addresses import job_urls
 
 _MAX_SHOWN = 10
 
@@ -16,8 +17,6 @@ def show_urls(client: Client, job: dict[str, Any], namespace: str) -> None:
     holders = [holder for group in groups for holder in (group, *(group.get("Tasks") or ()))]
     if job.get("Stop") or not any(h.get("Networks") or h.get("Services") for h in holders):
         return
-    from nomadpy.stacks.addresses import job_urls
-
     try:
         urls = job_urls(client, job, namespace)
     except CliError as error:

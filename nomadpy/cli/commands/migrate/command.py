@@ -19,6 +19,7 @@ from nomadpy.migration.reading import rows_of
 from nomadpy.migration.vault_source import VaultSource
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.runtime.printable import each_line
+lazy from nomadpy.agent.vault.operator_client import OperatorClient
 
 ANSWER_S = 60.0
 _ADDRESS = re.compile(
@@ -205,8 +206,6 @@ def _open_vault(call: Call, only: list[str]) -> VaultSource | None:
         directories or call.options.on("vault") or any(kind.startswith("vault-") for kind in only)
     ):
         return None
-    from nomadpy.agent.vault.operator_client import OperatorClient
-
     try:
         return VaultSource(OperatorClient.from_environment(), directories)
     except ConfigError as error:

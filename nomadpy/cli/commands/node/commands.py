@@ -11,6 +11,8 @@ from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.output import agreed, say, short, warn
 from nomadpy.hcl.durations import duration_or_none
+lazy from nomadpy.api_client.monitoring.volume_operations import move_volumes
+lazy from nomadpy.cli.commands.node.drain_volumes import volume_warnings
 
 _HOUR_NS = 3_600_000_000_000
 _SELF = Flag("self", "Use the node of the agent at -address.")
@@ -113,9 +115,6 @@ def drain(call: Call) -> int:
 
 def _prepare_volumes(call: Call, node_id: str, *, may_prompt: bool) -> bool:
     """Move the node's volumes or warn about them, and return whether to start the drain."""
-    from nomadpy.api_client.monitoring.volume_operations import move_volumes
-    from nomadpy.cli.commands.node.drain_volumes import volume_warnings
-
     is_moving = call.options.on("move-volumes")
     if is_moving:
         move_volumes(call.client, node_id)

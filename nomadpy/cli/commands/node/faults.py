@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from nomadpy.api_client.client import Client, Query, Settings, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.entropy import SystemEntropy
+lazy from nomadpy.models.faults import KINDS
 
 ANSWER_S = 20.0
 """Longer than a server waits for a node to start or stop a fault."""
@@ -27,8 +28,6 @@ class Wanted(NamedTuple):
 
 def parse_fault(words: str) -> Wanted | None:
     """Parse one of FORMS, or return None. The node validates the amount."""
-    from nomadpy.models.faults import KINDS
-
     if words == "kill-leader":
         return Wanted("kill-agent")
     kind, _, rest = words.partition("=")

@@ -4,7 +4,7 @@ import contextlib
 import os
 import signal
 import threading
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.cli.commands.node.faults import FORMS, FaultApi, parse_fault
@@ -14,9 +14,8 @@ from nomadpy.cli.core.output import duration, say, table, warn
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
-
-if TYPE_CHECKING:
-    from nomadpy.models.faults import ServiceFaultSpec
+lazy from nomadpy.api_client import faults
+lazy from nomadpy.models.faults import KILLING_KINDS, FaultEffect, ServiceFault, ServiceFaultSpec
 
 _SERVICE_FORMS = "kill=JOB, freeze=JOB, slow=200ms:JOB, loss=30%:JOB, cut=JOB, cut-to=JOB, cut-from=JOB, reset=JOB or dns=JOB"
 LENGTH = "NOMADPY_FAULT_S"
@@ -54,9 +53,6 @@ _STOPS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 )
 def fault(call: Call) -> int:
     """Inject a temporary fault into a service or node."""
-    from nomadpy.api_client import faults
-    from nomadpy.models.faults import KILLING_KINDS
-
     words = call.options.text("for") or f"{os.environ.get(LENGTH, '5')}s"
     duration_ns = duration_or_none(words)
     if duration_ns is None or duration_ns <= 0:
@@ -92,8 +88,6 @@ def fault(call: Call) -> int:
 
 
 def _inject_into_service(call: Call, spec: ServiceFaultSpec, signals: list[int]) -> int:
-    from nomadpy.api_client import faults
-
     status, pause = faults.start(call.client, spec), threading.Event()
     say(one_line(f"{status.target}: {status.fault}"))
     if call.options.on("wait"):
@@ -108,8 +102,6 @@ def _inject_into_service(call: Call, spec: ServiceFaultSpec, signals: list[int])
 
 def _effect_of(api: FaultApi, injected: Any) -> str:
     """Agents of earlier releases do not measure it, and a lone server cannot record its own death."""
-    from nomadpy.models.faults import FaultEffect
-
     if injected.get("ID"):
         with contextlib.suppress(CliError):
             injected = api.status(injected["ID"])
@@ -154,8 +146,6 @@ def _stop(call: Call, entry: Any) -> Any:
 
 
 def _target_of(entry: Any) -> str:
-    from nomadpy.models.faults import ServiceFault
-
     if entry.get("Node"):
         return str(entry["Node"])
     return ServiceFault(

@@ -12,6 +12,7 @@ from nomadpy.cli.core.flags import text
 from nomadpy.cli.core.output import pairs, say
 from nomadpy.config.keyring import KeyringSettings, keyring_settings
 from nomadpy.runtime.errors import ConfigError
+lazy from nomadpy.daemon.setup.transit_keys import derive_keys
 
 
 @command(
@@ -91,8 +92,6 @@ def keygen(call: Call) -> int:
 def _transit_keys(settings: KeyringSettings) -> list[bytes]:
     if settings.transit is None:
         return []
-    from nomadpy.daemon.setup.transit_keys import derive_keys
-
     try:
         return derive_keys(settings.transit)
     except ConfigError as error:

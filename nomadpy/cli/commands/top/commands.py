@@ -6,6 +6,8 @@ import select
 import sys
 import threading
 from collections.abc import Iterator
+lazy import termios
+lazy import tty
 
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.cli.commands.top.figures import Gatherer, Sample
@@ -169,9 +171,6 @@ class _Live:
 @contextlib.contextmanager
 def _full_screen() -> Iterator[None]:
     """Switch to the alternate screen with echo and line editing off, and restore the terminal afterward."""
-    import termios
-    import tty
-
     stdin = sys.stdin.fileno()
     before = termios.tcgetattr(stdin)
     try:

@@ -27,6 +27,7 @@ from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.server.networking.ingress.route_table import MAX_WATCHED, auth_instances
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
+lazy from nomadpy.jobspec.validation.middleware import middleware_errors, user_errors
 
 MAX_BCRYPT_ROUNDS = 16 * 1024
 """Per namespace. HAProxy computes every hash whenever it reloads, and this takes about a second."""
@@ -169,14 +170,10 @@ def _decode(path: str, items: Items) -> list[Middleware]:
 
 
 def _check(blocks: list[Middleware]) -> None:
-    from nomadpy.jobspec.validation.middleware import middleware_errors
-
     if error := next(middleware_errors(blocks), ""):
         raise _UnusableError(error)
 
 
 def _check_users(path: str, users: list[str]) -> None:
-    from nomadpy.jobspec.validation.middleware import user_errors
-
     if error := next(user_errors(users, path), ""):
         raise _UnusableError(error)

@@ -18,6 +18,7 @@ from nomadpy.models.network.middleware import (
 )
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.networking.ingress.traefik_rules import TagError
+lazy from nomadpy.jobspec.validation.middleware import middleware_errors
 
 _FIXED_HEADERS = {
     "framedeny": ("x-frame-options", "DENY"),
@@ -59,8 +60,6 @@ def translate(
 
     defined: each middleware's settings, by lowercase dotted key. auth_service: maps a host and a port to a service name.
     """
-    from nomadpy.jobspec.validation.middleware import middleware_errors
-
     blocks: list[Middleware] = []
     pending = list(names)
     for _ in range(MAX_BLOCKS + 1):

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.pki.web import KeyPair
+lazy from nomadpy.server.networking.web_certificates.acme_client import order_certificate
 
 BURST = 50
 INTERVAL_S = 45.0
@@ -26,8 +27,6 @@ async def order(
     canceled = threading.Event()
 
     def run() -> KeyPair:
-        from nomadpy.server.networking.web_certificates.acme_client import order_certificate
-
         return order_certificate(settings, account_key_pem, host_name, canceled, replaces_pem)
 
     try:

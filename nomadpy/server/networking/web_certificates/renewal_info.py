@@ -7,12 +7,14 @@ import zlib
 from typing import NamedTuple
 
 from cryptography import x509
+lazy import requests
 
 from nomadpy import __version__
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.pki.pem import plain_path
 from nomadpy.runtime import logs
 from nomadpy.runtime.network.http_proxy import route, without_logins
+lazy from nomadpy.runtime.network.requests_proxy import follow_proxy_rule
 
 log = logs.get(__name__)
 
@@ -52,10 +54,6 @@ async def fetch(settings: AcmeBlock, chain_pem: str) -> Advice:
 
 
 def _query(settings: AcmeBlock, identifier: str) -> Advice:
-    import requests
-
-    from nomadpy.runtime.network.requests_proxy import follow_proxy_rule
-
     def get(url: str) -> requests.Response:
         with follow_proxy_rule(requests.Session()) as session:
             response = session.get(

@@ -2,6 +2,16 @@
 
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, text
+lazy from nomadpy.cli.commands.cluster.remote.run import (
+    add_hosts,
+    move_host_data,
+    reboot_hosts,
+    recover_quorum,
+    remove_host,
+    repair_hosts,
+    replace_host,
+    upgrade_hosts,
+)
 
 _SSH = (
     many(
@@ -86,8 +96,6 @@ become clients unless you pass -server, which also gives an existing client that
 )
 def add(call: Call) -> int:
     """Add hosts."""
-    from nomadpy.cli.commands.cluster.remote.run import add_hosts
-
     add_hosts(call)
     return 0
 
@@ -118,8 +126,6 @@ token.""",
 )
 def upgrade(call: Call) -> int:
     """Upgrade hosts."""
-    from nomadpy.cli.commands.cluster.remote.run import upgrade_hosts
-
     upgrade_hosts(call)
     return 0
 
@@ -143,8 +149,6 @@ that is gone, use `nomadpy cluster replace`. Requires a management token.""",
 )
 def remove(call: Call) -> int:
     """Remove a host."""
-    from nomadpy.cli.commands.cluster.remote.run import remove_host
-
     remove_host(call)
     return 0
 
@@ -171,8 +175,6 @@ is sent unless a host exceeds the timeout. Requires a management token.""",
 )
 def reboot(call: Call) -> int:
     """Reboot hosts."""
-    from nomadpy.cli.commands.cluster.remote.run import reboot_hosts
-
     reboot_hosts(call)
     return 0
 
@@ -199,8 +201,6 @@ again. Docker's images stay where they are. Requires a management token.""",
 )
 def move_data(call: Call) -> int:
     """Move a host's data."""
-    from nomadpy.cli.commands.cluster.remote.run import move_host_data
-
     move_host_data(call)
     return 0
 
@@ -227,8 +227,6 @@ old host still responds. It is safe to rerun. Requires a management token.""",
 )
 def replace(call: Call) -> int:
     """Replace a dead host."""
-    from nomadpy.cli.commands.cluster.remote.run import replace_host
-
     replace_host(call)
     return 0
 
@@ -254,8 +252,6 @@ revokes those hosts. It stops if one of them still responds. It is safe to rerun
 )
 def recover(call: Call) -> int:
     """Recover from a lost quorum."""
-    from nomadpy.cli.commands.cluster.remote.run import recover_quorum
-
     recover_quorum(call)
     return 0
 
@@ -273,7 +269,5 @@ rerun.""",
 )
 def repair(call: Call) -> int:
     """Repair hosts."""
-    from nomadpy.cli.commands.cluster.remote.run import repair_hosts
-
     repair_hosts(call)
     return 0
