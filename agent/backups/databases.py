@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.agent.drivers.base import no_input
 from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.models.cluster.backup_calls import BackupTask, MemberReport, TaskResult
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 
 _MEMBER = ("python3", "-m", "member")
 _MAX_OUTPUT_BYTES = 64 << 10
@@ -18,11 +18,7 @@ _EXIT_USAGE = 2
 async def run_in_member(runner: AllocRunner | None, request: BackupTask) -> TaskResult:
     """Raises NomadError, TimeoutError and DecodeError."""
     job = runner.alloc.job if runner else None
-    task = (
-        runner.tasks.get("postgres")
-        if runner and job and DATABASE_META in (job.meta or {})
-        else None
-    )
+    task = runner.tasks.get("postgres") if runner and owning_database(job) is not None else None
     if task is None or not task.is_running:
         return TaskResult(error="the database's primary is not running")
     budgets = (f"--disk-bytes={request.disk_bytes}", f"--download-bytes={request.download_bytes}")

@@ -9,7 +9,7 @@ from nomadpy.agent.hooks.base import AllocHook, HookedAlloc, HookState
 from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.network.alloc_networks import AllocNetworks
 from nomadpy.models.cluster.backups import RELAY_PORT
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 
 _RETRY_S = 30.0
 
@@ -26,7 +26,7 @@ class BackupRelayHook(AllocHook):
     async def run(self, subject: HookedAlloc, state: HookState) -> None:  # noqa: ARG002
         """See Hook."""
         alloc, is_reported = subject.alloc, False
-        if not (stanza := ((alloc.job and alloc.job.meta) or {}).get(DATABASE_META)):
+        if not (stanza := owning_database(alloc.job)):
             return
         while record := await asyncio.to_thread(self._networks.noted, alloc.id):
             try:

@@ -15,7 +15,7 @@ from nomadpy.models.access.grant import GRANTS_ATTRIBUTE, NodeGrants, access_err
 from nomadpy.models.allocations.task_failure import NO_GRANT
 from nomadpy.models.cluster.settings import ClientSettingsRequest
 from nomadpy.models.envelope import QueryOptions
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.caller import Caller
 from nomadpy.rpc.methods.cluster_settings import NODE_GRANTS
@@ -109,4 +109,4 @@ class GrantsHook(TaskHook):
 
 def _stack(subject: HookedTask) -> str:
     job = subject.alloc.job
-    return (job.meta or {}).get(STACK_KEY, "") if job else ""
+    return owning_stack(job) or ""

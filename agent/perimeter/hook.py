@@ -11,7 +11,7 @@ from nomadpy.agent.perimeter.guard import PerimeterGuard
 from nomadpy.agent.perimeter.rules import host_block
 from nomadpy.config.client_options import METADATA_ALLOWED
 from nomadpy.models.allocations.exclusive_resources import ports_of
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.network import perimeter
 from nomadpy.models.network.addresses import is_within
 from nomadpy.models.network.perimeter import ClosedPort
@@ -66,7 +66,7 @@ class PerimeterHook(AllocHook):
         if record is not None and (record.routed or not is_local):
             is_private = bool(
                 any(port.reason != perimeter.BY_DEFAULT for port in closed)
-                or (alloc.job and STACK_KEY in (alloc.job.meta or {}))
+                or owning_stack(alloc.job) is not None
             )
             cidrs = _closed_networks(record, is_private=is_private)
             self._guard.close_networks(alloc.id, cidrs, record.routed)

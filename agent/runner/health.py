@@ -15,7 +15,7 @@ from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import Allocation, AllocDeploymentStatus, TaskState
 from nomadpy.models.allocations.health_events import OUT_OF_RETRIES
 from nomadpy.models.jobs.job import TaskGroup
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.units import SECOND
 
@@ -75,7 +75,7 @@ def _restart_limit(alloc: Allocation) -> int:
     """
     meta = (alloc.job.meta if alloc.job else None) or {}
     is_canary = alloc.deployment_status is not None and alloc.deployment_status.canary
-    is_imported = STACK_KEY in meta and JOB_FILE_KEY not in meta
+    is_imported = is_converted(meta)
     return _COMPOSE_RESTARTS if is_imported and (is_canary or alloc.previous_allocation) else 0
 
 

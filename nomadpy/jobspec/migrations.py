@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.dependencies import COMPLETE
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Dependency, Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 
 
 def local_waits(job: Job) -> list[Dependency]:
@@ -37,9 +37,9 @@ def without_old_migration(earlier: Job, dependents: Iterable[Job]) -> tuple[Job,
 
     An old migration that makes the schema match its code would drop the newer columns, along with their data.
     """
-    stack = (earlier.meta or {}).get(STACK_KEY)
+    stack = owning_stack(earlier)
     is_migration = any(
-        (job.namespace, (job.meta or {}).get(STACK_KEY)) == (earlier.namespace, stack)
+        (job.namespace, owning_stack(job)) == (earlier.namespace, stack)
         and earlier.id in migrations_of(job)
         for job in (dependents if stack and not is_parent(earlier) else ())
     )

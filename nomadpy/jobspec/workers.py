@@ -7,11 +7,14 @@ from msgspec.structs import replace
 
 from nomadpy.hcl.durations import format_duration
 from nomadpy.jobspec.run_policy import MAX_RETRIES, RETRY_DELAY_NS
+from nomadpy.models.allocations import template_inputs
+from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs import workers as protocol
 from nomadpy.models.jobs.constraint import Constraint
 from nomadpy.models.jobs.job import Job, MigrateStrategy, ReschedulePolicy, TaskGroup
 from nomadpy.models.jobs.resources import NetworkResource, Port
 from nomadpy.models.jobs.run import RunPolicy, RunRequest, WarmRun, Workers
+from nomadpy.models.jobs.stack_meta import SUPPLIED_SECRET, is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.jobs.workers import workers_of
@@ -134,11 +137,12 @@ def worker_job(parent: Job, count: int) -> Job:
     assert block is not None
     [group] = parent.task_groups or []
     settings = replace(with_defaults(block), parent_index=parent.job_modify_index)
+    tasks = [_with_restarts(task) for task in group.tasks or ()]
     group = replace(
         group,
         count=count,
         networks=group.networks if settings.port or _has_network(group) else _with_port(group),
-        tasks=[_with_restarts(task) for task in group.tasks or ()],
+        tasks=list(map(_with_deployed_secrets, tasks)) if is_converted(parent.meta) else tasks,
         restart_policy=_RESTART,
         reschedule_policy=_RESCHEDULE,
         migrate=_MIGRATE,
@@ -148,7 +152,7 @@ def worker_job(parent: Job, count: int) -> Job:
         scaling=None,
         on_interruption=None,
     )
-    job_id = parent.id + protocol.JOB_SUFFIX
+    job_id = pool_job_id(parent.id)
     return replace(
         parent,
         id=job_id,
@@ -174,6 +178,17 @@ def _with_restarts(task: Task) -> Task:
         return task
     renders = task.restart_policy is not None and task.restart_policy.render_templates
     return replace(task, restart_policy=replace(_RESTART, render_templates=renders))
+
+
+def _with_deployed_secrets(task: Task) -> Task:
+    """An import makes only services follow their external secrets, because each run of a batch job reads them anew."""
+    secrets = [
+        replace(secret, change_mode=template_inputs.MODE)
+        if secret.name == SUPPLIED_SECRET
+        else secret
+        for secret in task.secrets or ()
+    ]
+    return replace(task, secrets=secrets) if secrets else task
 
 
 def warm_run(parent: Job, request: RunRequest) -> WarmRun:

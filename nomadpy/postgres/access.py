@@ -9,12 +9,14 @@ from msgspec.structs import replace
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.polling import poll
-from nomadpy.api_client.routes.jobs import job_allocations
+from nomadpy.api_client.routes.instances import job_instances
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.views import view
+from nomadpy.api_client.views import view, views
 from nomadpy.models.access.variable import Variable
+from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.gotime import to_ns
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
+from nomadpy.models.jobs.job import Job
 from nomadpy.postgres import control, members, record, sessions, urls
 from nomadpy.postgres.record import APP, SECOND_LOGIN, Account, Database, Login, put_variable
 from nomadpy.runtime.printable import in_sentence, one_line
@@ -68,7 +70,7 @@ def _check_unshared(client: Client, database: Database, jobs: list[str]) -> None
     stacks = {}
     for job in (*database.attached_jobs, *jobs):
         document = find(client, f"/v1/job/{job}") or {}
-        stacks[job] = (document.get("Meta") or {}).get(STACK_KEY, "")
+        stacks[job] = owning_stack(view(Job, document)) or ""
     users = []
     for job in database.attached_jobs:
         items = view(Variable, find(client, f"/v1/var/nomad/jobs/{job}") or {}).items or {}
@@ -231,7 +233,7 @@ def _update_urls(client: Client, database: Database, name: str) -> dict[str, Var
 def _obstacle(client: Client, database: Database, user: str, variables: dict[str, Variable]) -> str:
     """A task that has no connection now may still open one with the password that it started with."""
     for job, variable in variables.items():
-        for alloc in job_allocations(client, job):
+        for alloc in views(AllocationListStub, job_instances(client, job)):
             starts = [to_ns(state.started_at) for state in (alloc.task_states or {}).values()]
             is_old = alloc.create_index < variable.modify_index
             is_live = alloc.client_status in ("pending", "running", "unknown")

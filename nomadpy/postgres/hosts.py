@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.routes.jobs import job_stubs
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 from nomadpy.postgres import control, members
 from nomadpy.postgres.record import Database
 
@@ -39,7 +39,7 @@ def replicated_databases(client: Client) -> list[Replicated]:
     """Return the running databases that have a replica."""
     databases = []
     for job in job_stubs(client, "*"):
-        if DATABASE_META in (job.meta or ()) and not job.stop:
+        if owning_database(job) is not None and not job.stop:
             scoped = Client(
                 client.settings._replace(namespace=job.namespace), listener=client.listener
             )

@@ -8,6 +8,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.jobs import job_document
 from nomadpy.api_client.views import view
 from nomadpy.config.cluster_defaults import quoted
+from nomadpy.models.job_owner import owning_database
 from nomadpy.models.jobs.job import DATABASE_META, Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.postgres.record import Database, Row
@@ -95,7 +96,7 @@ def deployed(client: Client, database: Database) -> Row | None:
     """Return the database's job. Raises CliError if another job has its name."""
     job = job_document(client, database.name)
     ids = (database.id, *database.former_ids)
-    if job is not None and (view(Job, job).meta or {}).get(DATABASE_META) not in ids:
+    if job is not None and owning_database(view(Job, job)) not in ids:
         raise CliError(f'The job "{database.name}" already exists, and is not this database.')
     return job
 

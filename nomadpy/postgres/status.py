@@ -15,8 +15,9 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.base import Wire
+from nomadpy.models.job_owner import owning_database
 from nomadpy.models.jobs.health import JobHealth
-from nomadpy.models.jobs.job import DATABASE_META, JobListStub
+from nomadpy.models.jobs.job import JobListStub
 from nomadpy.postgres import catalog, control, members, record, volumes
 from nomadpy.postgres.members import Member, Replica
 from nomadpy.postgres.record import Database
@@ -98,7 +99,7 @@ def list_databases(client: Client) -> list[Listed]:
                         database, _health(scoped, database)
                     )
     for job in views(JobListStub, find(client, "/v1/jobs", optional=bool(rows), meta=True)):
-        database_id = (job.meta or {}).get(DATABASE_META)
+        database_id = owning_database(job)
         if database_id and not job.parent_id:
             health = (job.health and job.health.state) or job.status
             row = Listed(job.id, job.namespace, database_id, health)

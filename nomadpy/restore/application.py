@@ -16,7 +16,8 @@ from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
-from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.job_owner import owning_database
+from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.nodes.host_volume import HostVolumeStub, host_requests, index_of, source_of
 from nomadpy.models.stacks.history import DEPLOYED
 from nomadpy.models.stacks.variables import restore_key, restore_path
@@ -75,7 +76,7 @@ def plan_application(
     documents = dict(stack.jobs)
     if not documents and (document := job_document(client, name)):
         documents[name] = document
-    specs = [job for job in views(Job, documents.values()) if DATABASE_META not in (job.meta or {})]
+    specs = [job for job in views(Job, documents.values()) if owning_database(job) is None]
     earlier, warnings = _load(client, name), _release_warnings(client, stack, until_ns)
     has_run = earlier is not None and any(
         earlier.revisions.get(job.id) != job.job_modify_index for job in specs
@@ -213,7 +214,7 @@ def _attached(client: Client, name: str, specs: list[Job]) -> list[Database]:
     databases = [
         control.require(client, stub["ID"])
         for stub in stubs
-        if DATABASE_META in (stub.get("Meta") or {})
+        if owning_database(view(JobListStub, stub)) is not None
     ]
     return [database for database in databases if own.intersection(database.allow_from.split())]
 

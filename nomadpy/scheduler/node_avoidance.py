@@ -11,8 +11,8 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import has_started
 from nomadpy.models.allocations.history import history_key
 from nomadpy.models.allocations.terminal_status import terminal
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.precedence import (
     FAILED_HERE,
     FAILING_NODE,
@@ -194,4 +194,4 @@ def avoidance_for(
 
 def is_expected_to_end(job: Job) -> bool:
     """A Compose service without a restart policy is a batch job, but often a worker that never exits."""
-    return bool(job.parent_id or STACK_KEY not in (job.meta or ()))
+    return bool(job.parent_id or owning_stack(job) is None)

@@ -16,8 +16,9 @@ from nomadpy.models.allocations.allocation import (
 from nomadpy.models.allocations.handover import has_started
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import launched_by
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
-from nomadpy.models.jobs.stack_meta import SEED_JOB_PREFIX, STACK_KEY
+from nomadpy.models.jobs.stack_meta import SEED_JOB_PREFIX
 from nomadpy.models.nodes.host_volume import index_of
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -148,7 +149,7 @@ def _attempt(
 
 
 def _holds_up_stack(job: Job) -> bool:
-    is_member = STACK_KEY in (job.meta or ()) and not job.dispatched
+    is_member = owning_stack(job) is not None and not job.dispatched
     return is_member or job.id.startswith(SEED_JOB_PREFIX)
 
 

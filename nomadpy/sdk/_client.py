@@ -18,11 +18,11 @@ from nomadpy.models.access.variable import Variable, VariableMetadata
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.event import Event
 from nomadpy.models.faults import ServiceFaultSpec
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.run import SUCCEEDED, Run
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import NodeListStub
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import ConflictError, NotFoundError, ValidationError
@@ -135,7 +135,7 @@ class Client(BaseClient):
     def rollback(self, job_id: str) -> Submission:
         """Submit the previous release that deployed successfully, with the current counts."""
         job = self.job(job_id)
-        if STACK_KEY in (job.meta or {}):
+        if owning_stack(job) is not None:
             raise ValidationError(
                 f'Job "{job_id}" was deployed by `nomadpy up`. '
                 "Use rollback_stack() or `nomadpy job rollback`, which check that no stored data is lost."

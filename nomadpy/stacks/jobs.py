@@ -2,8 +2,8 @@
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.views import view, views
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.jobs.task import Task
 from nomadpy.stacks.requests import Row
 
@@ -22,8 +22,8 @@ def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
 
 def stack_name(job: Job | JobListStub | Row) -> str:
     """Return a job's stack name, or ""."""
-    meta = job.get("Meta") if isinstance(job, dict) else job.meta
-    return str((meta or {}).get(STACK_KEY, ""))
+    stub = JobListStub(meta=job.get("Meta")) if isinstance(job, dict) else job
+    return owning_stack(stub) or ""
 
 
 def task_names(job: Job | Row) -> set[str]:

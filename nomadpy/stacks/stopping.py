@@ -6,9 +6,10 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.routes.jobs import deregister, job_document
 from nomadpy.api_client.views import views
 from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs.job import Job, JobListStub
 from nomadpy.models.jobs.request_grace import before_signal_ns
-from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
 from nomadpy.runtime.units import SECOND
@@ -30,7 +31,7 @@ def stop_order(jobs: Sequence[Job]) -> list[list[Job]]:
     remaining = sorted(jobs, key=runs_workers)
     while remaining:
         needed = {(job.namespace, other) for job in remaining for other in dependencies(job)}
-        needed |= {(namespace, job_id + JOB_SUFFIX) for namespace, job_id in needed}
+        needed |= {(namespace, pool_job_id(job_id)) for namespace, job_id in needed}
         batch = [job for job in remaining if (job.namespace, job.id) not in needed] or remaining
         batches.append(batch)
         remaining = [job for job in remaining if job not in batch]

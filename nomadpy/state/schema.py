@@ -52,6 +52,7 @@ from nomadpy.models.frameworks.framework import (
     FrameworkTask,
 )
 from nomadpy.models.images import Image, ImageKey, images_of
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.health import HealthNotification, HealthRecord, WebhookCounters
 from nomadpy.models.jobs.job import (
     Job,
@@ -72,7 +73,6 @@ from nomadpy.models.jobs.run import (
 )
 from nomadpy.models.jobs.run_files import ReportedResult, RunBlob, job_account
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.jobs.workers import Worker
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
@@ -325,7 +325,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
         ),
         "depends": lambda job: True if next(all_dependencies(job), None) else None,
         "in_stack": lambda job: (
-            True if STACK_KEY in (job.meta or ()) and not job.parent_id else None
+            True if owning_stack(job) is not None and not job.parent_id else None
         ),
         "csi_plugin": lambda job: True if next(plugin_blocks(job), None) else None,
         "workers": lambda job: (

@@ -15,8 +15,9 @@ from nomadpy.agent import task_env
 from nomadpy.agent.proxy.table import ANYWHERE, ExposedPath, RelayedPort, Resident, Upstream
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.service import Service
-from nomadpy.models.jobs.stack_meta import STACK_KEY, is_converted
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.service_tags import IPV6_PORTS_KEY
 from nomadpy.models.nodes.proxy import REDIRECTED_PREFIX
@@ -221,7 +222,7 @@ def resident_of(
         namespace=alloc.namespace,
         job=(alloc.job.parent_id if alloc.job is not None else "") or alloc.job_id,
         group=alloc.task_group,
-        stack=meta[STACK_KEY] if is_converted(meta) else "",
+        stack=(owning_stack(alloc.job) or "") if is_converted(meta) else "",
         tasks=[task.name for task in task_env.group_of(alloc).tasks or ()],
     )
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nomadpy.api_client.client import Client, Settings, escaped
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.routes.instances import job_instances
 from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.output import say, short, warn
 from nomadpy.models.network.service_tags import ELECTED_TAG
@@ -129,7 +130,7 @@ class _Forwarder:
         allocs = [
             alloc
             for job_id in sorted({row["JobID"] for row in registrations.values()} or {self._name})
-            for alloc in client.get(f"/v1/job/{escaped(job_id)}/allocations") or ()
+            for alloc in job_instances(client, job_id)
             if (alloc["ClientStatus"], alloc["DesiredStatus"]) == ("running", "run")
             and (not registrations or alloc["ID"] in registrations)
         ]

@@ -12,6 +12,7 @@ from functools import partial
 import msgspec
 
 from nomadpy.api_client.errors import CliError, UsageError
+from nomadpy.api_client.views import view
 from nomadpy.cli.commands.alloc.exec import _TERMINAL_FLAGS, _connect
 from nomadpy.cli.commands.importing import LOCKING, deploy_lock, named_stack
 from nomadpy.cli.commands.job import logs as job_logs
@@ -26,7 +27,10 @@ from nomadpy.cli.core.flags import many, number, text
 from nomadpy.cli.core.output import say, table
 from nomadpy.cli.progress.stacks import follow_stack, with_stack_screen
 from nomadpy.importers.model import slug
+from nomadpy.jobspec.children import is_parent
 from nomadpy.models.allocations.attach import EXEC_WITH, ExecSettings
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.workers import workers_of
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.addresses import web_port
 from nomadpy.stacks.one_off import Service
@@ -211,8 +215,12 @@ def _chosen(call: Call) -> list[Service]:
     """Return the named services, or without names, those that can be running."""
     deployed = list_services(call.client, named_stack(call))
     named = [match for name in call.operands[1:] for match in matching_services(deployed, name)]
-    standing = (s for s in deployed if not (s.job["Periodic"] or s.job["ParameterizedJob"]))
+    standing = (service for service in deployed if _keeps_running(view(Job, service.job)))
     return named or [service for service in standing if service.job["Status"] != "dead"]
+
+
+def _keeps_running(job: Job) -> bool:
+    return not is_parent(job) or workers_of(job) is not None
 
 
 def _by_time(streams: list[Iterator[bytes]]) -> Iterator[bytes]:

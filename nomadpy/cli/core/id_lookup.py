@@ -8,6 +8,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.cli.core.id_suggestions import known_ids, similar_name
 from nomadpy.cli.core.output import say, short, table, warn
+lazy from nomadpy.api_client.routes.instances import job_instances
 
 Row = dict[str, Any]
 UUID_LENGTH = 36
@@ -116,11 +117,24 @@ def _of_job(client: Client, job_id: str, part: str) -> Any:
     try:
         return client.get(f"/v1/job/{escaped(job_id)}/{part}", doing="querying job")
     except ApiError as error:
-        # An ID prefix works across namespaces, even with a token that cannot read this one.
-        may_be_id = not set(job_id.lower()) - set("0123456789abcdef-")
-        if error.code == 404 or may_be_id:
+        if error.code == 404 or _may_be_id(job_id):
             return None
         raise
+
+
+def _instances_of(client: Client, job_id: str) -> list[Row]:
+    """Return the allocations of a job in the selected namespace, or none if there is no such job."""
+    try:
+        return job_instances(client, job_id)
+    except ApiError:
+        if _may_be_id(job_id):
+            return []
+        raise
+
+
+def _may_be_id(typed: str) -> bool:
+    """An ID prefix works across namespaces, even with a token that cannot read the selected one."""
+    return not set(typed.lower()) - set("0123456789abcdef-")
 
 
 def current_allocs(rows: list[Row]) -> list[Row]:
@@ -138,9 +152,9 @@ def find_alloc(
     """
 
     def named() -> list[Row]:
-        rows = _of_job(client, prefix, "allocations")
+        rows = _instances_of(client, prefix)
         if not rows and prefix.endswith("]") and "." in prefix:
-            siblings = _of_job(client, prefix.rpartition(".")[0], "allocations") or ()
+            siblings = _instances_of(client, prefix.rpartition(".")[0])
             rows = [row for row in siblings if row["Name"] == prefix]
         return choose(rows) if rows else []
 

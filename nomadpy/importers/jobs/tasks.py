@@ -24,6 +24,7 @@ from nomadpy.jobspec.docker_needs import nfs_volume
 from nomadpy.models.allocations.reserved_directories import SCRATCH_DIR
 from nomadpy.models.jobs.lifecycle import START_AFTER, STARTUP_CHECK
 from nomadpy.models.jobs.resources import NOMINAL_SHARE
+from nomadpy.models.jobs.stack_meta import SUPPLIED_SECRET
 from nomadpy.runtime.errors import InvalidRequestError
 
 VOLUME_KINDS = ("volume", "member", "external")
@@ -98,8 +99,8 @@ def task_block(
         task.add("lifecycle", hook=container.stage, sidecar=container.sidecar or None)
     task.blocks.append(_docker(container, group, hosts) if container.image else _exec(container))
     for path in sorted({variables.keep(secret) for secret in container.secrets}):
-        name = "supplied" if path == variables.supplied_path else "imported"
-        mode = supplied_mode if name == "supplied" else ""
+        name = SUPPLIED_SECRET if path == variables.supplied_path else "imported"
+        mode = supplied_mode if name == SUPPLIED_SECRET else ""
         task.add("secret", name, provider="nomad", path=path, change_mode=mode)
     task.blocks += [
         _template(file, at, variables, supplied_mode) for at, file in enumerate(container.files)

@@ -1,8 +1,8 @@
 """Compute a periodic job's next launch time."""
 
 from nomadpy.jobspec.schedules.cron import next_launch
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 
 
 def launch_after(job: Job, after_ns: int) -> int | None:
@@ -25,7 +25,7 @@ def is_launched(job: Job) -> bool:
 
 def is_paused(job: Job) -> bool:
     """Whether a stack's job is scaled to zero. As in Nomad, other jobs keep launching children that run nothing."""
-    return STACK_KEY in (job.meta or ()) and not any(group.count for group in job.task_groups or ())
+    return owning_stack(job) is not None and not any(group.count for group in job.task_groups or ())
 
 
 def is_periodic(job: Job) -> bool:

@@ -10,6 +10,8 @@ RECREATED_KEY = "nomadpy_recreated"
 """The task meta key that holds the job version of the last `up -force-recreate`."""
 FRESH_CONTAINERS_KEY = "nomadpy_fresh_containers"
 """The job meta key that marks an import from a platform that restarts a task in a new container, such as Kubernetes."""
+SUPPLIED_SECRET = "supplied"  # noqa: S105
+"""The name of an imported task's `secret` block that reads the values which its user stores."""
 MAX_GRACE_PERIOD_S = 24 * 3600
 """The limit on an imported job's `kill_timeout`, unless the operator sets `client.max_kill_timeout`."""
 UNSAVED_DATA_EVENT = "Unsaved Data"

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.calls.services import IngressTraffic
 from nomadpy.models.cluster.alerts import Alert, Severity
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.network.request_summary import SLOW_MS
 from nomadpy.models.network.requests import PathRequests, ServiceRequests
 from nomadpy.runtime.units import SECOND
@@ -126,7 +126,7 @@ def _figures_of(facts: Facts, namespace: str, name: str) -> ServiceRequests:
 
 def _stack_of(facts: Facts, namespace: str, job_ids: Sequence[str]) -> str:
     job = facts.state.job(namespace, job_ids[0]) if job_ids else None
-    return (job.meta or {}).get(STACK_KEY, "") if job else ""
+    return owning_stack(job) or ""
 
 
 def _target(facts: Facts, condition: Condition, service: ServiceRequests) -> str:

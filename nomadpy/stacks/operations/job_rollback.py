@@ -7,8 +7,8 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.jobspec.diff_text import diff_lines
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.replies import JobRollbackPlan
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.operations.job_hints import warn_of_split_stack
@@ -48,7 +48,7 @@ def _check_stack_job(
     """Name the uploaded files and secrets that the rollback reverts. Raises CliError if it would lose data."""
     versions = views(Job, job_versions(client, namespace, job_id))
     target = next((job for job in versions if job.version == version), None)
-    if target is None or STACK_KEY not in (target.meta or {}):
+    if target is None or owning_stack(target) is None:
         return
     for change in changed_files(client, versions[0], target):
         client.warn(each_line([f"The rollback reverts the {change.kind} {change.target}"]))

@@ -8,6 +8,7 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.task_failure import troubles
+from nomadpy.api_client.routes.instances import job_instances
 from nomadpy.api_client.routes.jobs import job_document, read_health
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import format_command
@@ -28,7 +29,7 @@ from nomadpy.stacks.jobs import job_tasks, listed_jobs, stack_name
 from nomadpy.stacks.one_off import Overrides, Service, exclusive_mounts, one_off_job
 from nomadpy.stacks.operations.status import require_jobs
 from nomadpy.stacks.releases.monitoring import watch_job
-from nomadpy.stacks.requests import Row, live_allocations, tasks_of
+from nomadpy.stacks.requests import Row, tasks_of
 
 _STOP_WAIT_NS = 120_000_000_000
 _LIVE = ("pending", "running", "unknown")
@@ -86,9 +87,9 @@ def running_instances(client: Client, service: Service, index: int | None = None
     job, group, task = service
     running = [
         alloc
-        for alloc in live_allocations(client, job["Namespace"], job["ID"])
+        for alloc in job_instances(client, job["ID"], job["Namespace"])
         if alloc["TaskGroup"] == group["Name"]
-        and alloc["ClientStatus"] != "unknown"
+        and alloc["ClientStatus"] in ("pending", "running")
         and (alloc["TaskStates"] or {}).get(task["Name"], {}).get("State") == "running"
         and index in (None, index_of(alloc["Name"]))
     ]

@@ -8,6 +8,7 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.models.cluster.backups import BackupItem, BackupOverview
+from nomadpy.models.job_owner import owning_database
 from nomadpy.models.jobs.job import DATABASE_META, Job, JobListStub
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.runtime.clock import SystemClock
@@ -44,7 +45,7 @@ def attached_databases(
     query = scope | {"meta": "true", "filter": f'ParentID == "" and "{DATABASE_META}" in Meta'}
     databases = []
     for stub in views(JobListStub, client.get("/v1/jobs", query, doing="listing databases")):
-        if DATABASE_META in (stub.meta or {}):
+        if owning_database(stub) is not None:
             document = client.get(f"/v1/job/{escaped(stub.id)}", scope, doing="reading a database")
             policy = view(Job, document).network_policy
             if policy and users.intersection(policy.allow_from or ()):

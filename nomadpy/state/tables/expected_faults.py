@@ -1,7 +1,7 @@
 """Which jobs and hosts are expected to fail, because someone is testing them. Pure."""
 
 from nomadpy.models.cluster.alerts import FAULT, SETTLE_S
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
@@ -24,13 +24,13 @@ def jobs_under_test(state: Reads, now_ns: int) -> set[tuple[str, str]]:
     stacks = {
         (job.namespace, stack)
         for key in targets
-        if (job := state.job(*key)) and (stack := (job.meta or {}).get(STACK_KEY))
+        if (job := state.job(*key)) and (stack := owning_stack(job))
     }
     members = {
         (namespace, job.id)
         for namespace, stack in stacks
         for job in state.jobs(namespace)
-        if (job.meta or {}).get(STACK_KEY) == stack
+        if owning_stack(job) == stack
     }
     return announced_jobs(state, now_ns) | targets | members
 

@@ -19,7 +19,8 @@ from nomadpy.jobspec.bound_volumes import (
 )
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.jobs.job import DATABASE_META, Job, VolumeRequest, find_group
+from nomadpy.models.job_owner import owning_database
+from nomadpy.models.jobs.job import Job, VolumeRequest, find_group
 from nomadpy.models.nodes.host_volume import (
     READY,
     UNAVAILABLE,
@@ -349,7 +350,7 @@ def replicate_existing(tx: Transaction) -> None:
     """Give the volumes from before DEFAULT_REPLICATION_FORMAT a replica. A managed database has its own."""
     for volume in sorted(tx.host_volumes(), key=lambda volume: volume.id):
         jobs = (alloc.job for alloc in map(tx.alloc, users_of(tx, volume)) if alloc)
-        if not any(job and DATABASE_META in (job.meta or {}) for job in jobs):
+        if not any(owning_database(job) is not None for job in jobs):
             volume_replicas.replicate_by_default(tx, volume)
 
 

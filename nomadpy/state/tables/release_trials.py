@@ -3,8 +3,8 @@
 from typing import NamedTuple
 
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.release import ServiceRollout, StackRelease, StoredRelease
 from nomadpy.models.stacks.trial import Trial
 from nomadpy.state.reads import Reads
@@ -54,7 +54,7 @@ class Trials:
     def of_job(self, namespace: str, job_id: str) -> JobTrial | None:
         """Return a job's trial, if it has one."""
         job = self._reads.job(namespace, job_id)
-        if job is None or not (stack := (job.meta or {}).get(STACK_KEY)):
+        if job is None or not (stack := owning_stack(job)):
             return None
         if (namespace, stack) not in self._by_stack:
             row = releases.newest(self._reads, namespace, stack)

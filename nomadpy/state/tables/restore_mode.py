@@ -7,7 +7,7 @@ knows of the original's jobs, channels and credentials. `cluster set` cannot cre
 import msgspec
 
 from nomadpy.models.cluster.settings import BACKUPS_FENCED, REHEARSAL, RESTORE_HOLD, Fence
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import CLUSTER_SETTINGS
@@ -36,7 +36,7 @@ def holds_job(state: Reads, namespace: str, job_id: str) -> bool:
     row = state.rows(CLUSTER_SETTINGS).get(RESTORE_HOLD)
     if row is None or (job := state.job(namespace, job_id)) is None or job.stop:
         return False
-    return DATABASE_META not in (job.meta or {}) or job.job_modify_index <= int(row.value)
+    return owning_database(job) is None or job.job_modify_index <= int(row.value)
 
 
 def fence_of(state: Reads) -> Fence | None:

@@ -5,15 +5,16 @@ import json
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
 from nomadpy.api_client.monitoring.task_failure import reason
+from nomadpy.api_client.routes.instances import job_instances
 from nomadpy.cli.commands.alloc.commands import TASK, one_task
 from nomadpy.cli.commands.alloc.task_name import task_name
 from nomadpy.cli.core import task_output
 from nomadpy.cli.core.command import VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
-from nomadpy.cli.core.id_lookup import current_allocs, find_alloc, find_job, in_namespace
+from nomadpy.cli.core.id_lookup import current_allocs, find_alloc, find_job
 from nomadpy.cli.core.output import say, short, stamp_text, table, warn
 from nomadpy.runtime.printable import one_line, size
 
@@ -118,11 +119,7 @@ def chosen_alloc(call: Call) -> tuple[dict[str, Any], list[str]]:
             warn(one_line(f"Using allocation {short(alloc['ID'])} ({alloc['Name']})"))
         return alloc, call.operands[1:]
     stub = find_job(call.client, name)
-    rows = call.client.get(
-        f"/v1/job/{escaped(stub['ID'])}/allocations",
-        in_namespace(stub),
-        doing="querying allocations",
-    )
+    rows = job_instances(call.client, stub["ID"], stub["Namespace"])
     group = call.options.text("group")
     fit = [r for r in rows if not group or r["TaskGroup"] == group]
     if not fit:

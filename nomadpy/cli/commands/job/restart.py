@@ -13,6 +13,7 @@ from nomadpy.api_client.monitoring.alloc_checks import (
     watched_services,
 )
 from nomadpy.api_client.monitoring.retrying_reads import RetryingReader
+from nomadpy.api_client.routes.instances import instance_job_id
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view
 from nomadpy.cli.core.command import VERBOSE, Call, command
@@ -77,6 +78,8 @@ def restart(call: Call) -> int:
         raise CliError(
             "Allocations of sysbatch jobs cannot be rescheduled. Omit -reschedule to restart them in place."
         )
+    if stub.get("ParameterizedJob"):
+        stub |= {"ID": instance_job_id(call.client, stub["ID"], stub["Namespace"])}
     job = call.client.get(
         f"/v1/job/{escaped(stub['ID'])}", in_namespace(stub), doing="querying job"
     )

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from nomadpy.api_client.client import Client, Query, Settings, escaped
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes.instances import job_instances
 from nomadpy.runtime.entropy import SystemEntropy
 lazy from nomadpy.models.faults import KINDS
 
@@ -108,8 +109,8 @@ def _target_query(client: Client, fault: Wanted) -> Query:
 
 
 def _node_of_job(client: Client, job: str) -> str:
-    allocs = client.get(f"/v1/job/{escaped(job)}/allocations", doing="listing allocations")
-    running = [a["NodeID"] for a in allocs or [] if a["ClientStatus"] == "running"]
+    allocs = job_instances(client, job)
+    running = [a["NodeID"] for a in allocs if a["ClientStatus"] == "running"]
     if not running:
         raise CliError(f"Job {job} has no running allocations")
     return str(min(running, key=lambda _: SystemEntropy().uuid()))

@@ -37,9 +37,9 @@ from nomadpy.models.allocations.written_file import (
 )
 from nomadpy.models.calls.variables import FileSync
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.jobs.preview import is_preview
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.models.registries import LOGINS
 from nomadpy.rpc.dispatch import CallContext
@@ -391,7 +391,7 @@ def _file_owner(snapshot: Snapshot, request: FileSync) -> tuple[Allocation, str]
         raise InvalidRequestError("the task has no writable copy at that path")
     if len(file.content or b"") > MAX_SAVED_BYTES:
         raise InvalidRequestError(f"it exceeds {MAX_SAVED_BYTES >> 10} KiB")
-    stack = (alloc.job.meta or {}).get(STACK_KEY, "")
+    stack = owning_stack(alloc.job) or ""
     if is_preview(stack) and snapshot.job(alloc.namespace, alloc.job_id) is None:
         raise InvalidRequestError("its preview was removed")
     if problem := path_error(path := saved_path(stack, file.task, file.path)):

@@ -19,7 +19,7 @@ from nomadpy.models.cluster.backup_calls import (
     RepositoryRequest,
 )
 from nomadpy.models.cluster.backups import Storage
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from nomadpy.server.access.identity.node_secrets import known_node
@@ -119,9 +119,7 @@ class NodeAccess:
             for alloc in state.allocs_by_node(request.node_id)
             if alloc.namespace == request.namespace
         )
-        is_member = any(
-            job and (job.meta or {}).get(DATABASE_META) == request.stanza for job in jobs
-        )
+        is_member = any(owning_database(job) == request.stanza for job in jobs)
         namespace = state.namespace(request.namespace)
         if not is_member or namespace is None:
             raise PermissionDeniedError("the node runs no member of that database")

@@ -23,9 +23,9 @@ from nomadpy.models.faults import (
     parse_groups,
     split_port,
 )
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import Service
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import EXTENDED_FAULTS, FEATURES_ATTRIBUTE, TARGETED_FAULTS, Node
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
@@ -235,7 +235,7 @@ def _destination(
         if proxy.publish
         for node in state.nodes()
     }
-    stack = (job.meta or {}).get(STACK_KEY, "")
+    stack = owning_stack(job) or ""
     names = services | {name.removeprefix(f"{stack}-") for name in services}
     return FaultDestination(
         endpoints=tuple(sorted((address, port) for address, port in endpoints if address)),

@@ -3,8 +3,8 @@
 import msgspec
 
 from nomadpy.fsm.commands import VariableSet
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.history import (
     DEPLOYED,
     SUBMITTED,
@@ -86,9 +86,5 @@ class RecordEditor:
 def stack_jobs(reads: Reads, namespace: str, stack: str) -> list[Job]:
     """Return a stack's jobs, without their children."""
     members = select(reads.rows(JOBS), "in_stack", True)
-    jobs = (
-        job
-        for job in members
-        if job.namespace == namespace and (job.meta or {})[STACK_KEY] == stack
-    )
+    jobs = (job for job in members if job.namespace == namespace and owning_stack(job) == stack)
     return sorted(jobs, key=lambda job: job.id)

@@ -6,8 +6,8 @@ from nomadpy.fsm.commands import ReleaseWrite
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.calls import JobScale
 from nomadpy.models.envelope import Answer
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.calls import ReleaseScale
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.release import (
@@ -95,7 +95,7 @@ class StackScaling:
         digests = {}
         for change in request.changes:
             job = state.job(namespace, change.job_id)
-            if job is None or (job.meta or {}).get(STACK_KEY) != request.stack:
+            if job is None or owning_stack(job) != request.stack:
                 raise InvalidRequestError(
                     f'stack "{request.stack[:128]}" has no job "{change.job_id[:128]}"'
                 )

@@ -2,7 +2,7 @@
 
 import json
 
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -25,7 +25,7 @@ def _database_lines(state: Snapshot, kept: set[Lock]) -> list[str]:
         f"Database {json.dumps(job.id)} in namespace {job.namespace} has no current primary lock, so a former primary "
         "can take over without the latest commits. Check its data before applications write to it."
         for job in state.jobs()
-        if (database_id := (job.meta or {}).get(DATABASE_META))
+        if (database_id := owning_database(job))
         and not job.stop
         and (job.namespace, "key", f"service/{database_id}/leader") not in kept
     ]

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.jobs.service import Service
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
+from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.network.addresses import is_host_local
 from nomadpy.models.network.exposure import DYNAMIC, EVERY_ADDRESS, HostPorts, HostSocket, OpenPort
 from nomadpy.models.network.ingress import EXACT, Route
@@ -151,7 +151,7 @@ def _task_row(row: OpenPort, alloc: Allocation, port: TaskPort) -> OpenPort:
         reason += f" in {PUBLIC_PORTS_KEY}"
     elif port.has_access_rules:
         warning = f'{_BYPASS}. Add meta {{ {PRIVATE_PORTS_KEY} = "{port.label}" }} to the group.'
-    elif STACK_KEY in meta and JOB_FILE_KEY not in meta and not port.is_static:
+    elif is_converted(meta) and not port.is_static:
         reason += " of a stack; if it is unpublished, deploy again to close it"
     return replace(row, namespace=alloc.namespace, job=alloc.job_id, reason=reason, warning=warning)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.network.requests import ReleaseMark
 from nomadpy.models.stacks.history import ReleaseList
 from nomadpy.models.stacks.variables import RECORD_ITEM, record_path
@@ -24,7 +24,7 @@ def release_marks(
     marks = []
     stacks = set()
     for job in filter(None, (reads.job(namespace, job_id) for job_id in job_ids)):
-        if stack := (job.meta or {}).get(STACK_KEY):
+        if stack := owning_stack(job):
             stacks.add(stack)
         else:
             marks.append(ReleaseMark(job_id=job.id, number=job.version, time=job.submit_time))

@@ -6,6 +6,7 @@ from nomadpy.fsm.commands import WarmRunStart
 from nomadpy.jobspec.children import check_dispatch
 from nomadpy.jobspec.run_policy import check_overrides
 from nomadpy.jobspec.workers import warm_run
+from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
@@ -67,7 +68,7 @@ class WorkerJobName(AdmissionRule):
         """See AdmissionRule."""
         snapshot = submission.snapshot
         if workers_of(job) is not None:
-            other = snapshot.job(job.namespace, job.id + JOB_SUFFIX)
+            other = snapshot.job(job.namespace, pool_job_id(job.id))
             if other is not None and not runs_workers(other):
                 yield f'its workers need the job ID "{other.id}", which is in use; rename or purge that job'
         if job.id.endswith(JOB_SUFFIX):

@@ -6,10 +6,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.jobspec.workers import with_defaults, worker_job
+from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs.health import FAILING
-from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.jobs.run import Workers
-from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
+from nomadpy.models.jobs.workers import runs_workers, workers_of
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import JOB_HEALTH, RUNS, JobKey
 
@@ -26,8 +27,8 @@ class Pool(NamedTuple):
     def of(reads: Reads, job: JobKey) -> Pool:
         """Read a job's pool."""
         namespace, job_id = job
-        child = reads.job(namespace, job_id + JOB_SUFFIX)
-        record = reads.rows(JOB_HEALTH).get((namespace, job_id + JOB_SUFFIX))
+        child = reads.job(namespace, pool_job_id(job_id))
+        record = reads.rows(JOB_HEALTH).get((namespace, pool_job_id(job_id)))
         return Pool(
             parent=reads.job(namespace, job_id),
             child=child if runs_workers(child) else None,
@@ -63,15 +64,22 @@ class Pool(NamedTuple):
         """Return the job to register so that this many workers of the current version run, or None if they do."""
         parent = self.parent
         assert parent is not None
-        settings = workers_of(self.child)
-        if workers_of(parent) is None:
-            assert self.child is not None
-            groups = [replace(group, count=count) for group in self.child.task_groups or ()]
-            return None if count == self.size else replace(self.child, task_groups=groups)
+        child = self.child
+        settings = workers_of(child)
         is_current = settings is not None and settings.parent_index == parent.job_modify_index
-        if count == self.size and (is_current or not count):
+        if workers_of(parent) is None or (is_current and self.size):
+            # Only the count changes, so that scaling never replaces a running worker.
+            assert child is not None
+            groups = [replace(group, count=count) for group in child.task_groups or ()]
+            return None if count == self.size else replace(child, task_groups=groups)
+        if count == self.size == 0:
             return None
-        return worker_job(parent, count)
+        derived = worker_job(parent, count)
+        [group] = derived.task_groups or []
+        earlier = find_group(child, group.name) if child else None
+        # Resetting this would replace the workers even for an update that is possible in place.
+        inputs_version = earlier.inputs_version if earlier else 0
+        return replace(derived, task_groups=[replace(group, inputs_version=inputs_version)])
 
 
 def needed_workers(settings: Workers, runs: int) -> int:

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 
 from nomadpy.fsm.commands import VolumeReplicationSet
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import VolumeRequest
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.host_volume import HostVolume, host_requests, index_of, source_of
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 from nomadpy.runtime.printable import in_sentence
@@ -93,9 +93,9 @@ class VolumeSets:
         """Return the stack that writes to each source."""
         if namespace not in self._stacks:
             self._stacks[namespace] = {
-                _base(request.source): job.meta[STACK_KEY]
+                _base(request.source): stack
                 for job in self._snapshot.jobs(namespace)
-                if job.meta and STACK_KEY in job.meta and not job.parent_id
+                if (stack := owning_stack(job)) is not None and not job.parent_id
                 for group in job.task_groups or ()
                 for request in host_requests(group)
                 if not request.read_only

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from nomadpy.fsm.commands import ImagePush, ImageUpdate
 from nomadpy.models.calls.images import ImageFetchRequest
 from nomadpy.models.images import Blob, Image, ImageManifest
-from nomadpy.models.jobs.stack_meta import STACK_KEY
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.nodes.node import Node
 from nomadpy.rpc.methods import images
 from nomadpy.runtime import logs
@@ -68,7 +68,7 @@ class ImageCopier(Duty):
         """See Duty."""
         for change in changes.changes:
             if change.table == JOBS.name:
-                if change.after and STACK_KEY in (change.after.meta or ()):
+                if owning_stack(change.after) is not None:
                     self._wake.set()
             elif change.table in self.tables:
                 self._wake.set()

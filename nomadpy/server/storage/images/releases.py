@@ -17,8 +17,9 @@ from nomadpy.models.image_pins import (
     registry_tag,
 )
 from nomadpy.models.images import PREFIX, Image, images_of_group
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY, STACK_KEY
+from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PINNED_IMAGES, Node
 from nomadpy.server.storage.blob_store import has_full_disk
 from nomadpy.server.storage.images.decide import NamespaceImages, ready_nodes
@@ -164,7 +165,7 @@ def service_images(
     for job in stack_jobs(reads):
         meta = job.meta or {}
         if JOB_FILE_KEY in meta or (
-            stack and (job.namespace, meta[STACK_KEY]) != (namespace, stack)
+            stack and (job.namespace, owning_stack(job)) != (namespace, stack)
         ):
             continue
         for task in (task for group in job.task_groups or () for task in group.tasks or ()):

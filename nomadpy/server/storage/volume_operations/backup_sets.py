@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.jobspec.validation.hazards import has_database_volume
 from nomadpy.models.calls.volume_backups import VolumeTask
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime.units import SECOND
@@ -36,7 +36,7 @@ def stack_volumes(snapshot: Snapshot, volume: HostVolume) -> list[tuple[Rank, Ho
     """Return the volumes of this one's stack, with the lowest rank for those to capture first. Pure."""
     stacks: dict[str, list[Job]] = {}
     for job in snapshot.jobs(volume.namespace):
-        if not job.parent_id and (name := (job.meta or {}).get(STACK_KEY)):
+        if not job.parent_id and (name := owning_stack(job)):
             stacks.setdefault(name, []).append(job)
     for jobs in stacks.values():
         ranks: dict[str, Rank] = {}

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, find_group
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.reconcile.descriptions import LOST, MIGRATING
 from nomadpy.scheduler.reconcile.reschedule import fail_time
@@ -78,9 +78,9 @@ def _was_displaced(alloc: Allocation) -> bool:
 
 
 def _stack_allocations(snapshot: Snapshot, job: Job) -> Iterable[Allocation]:
-    stack = (job.meta or {}).get(STACK_KEY)
+    stack = owning_stack(job)
     for member in snapshot.jobs(job.namespace) if stack else [job]:
-        if (member.meta or {}).get(STACK_KEY) == stack:
+        if owning_stack(member) == stack:
             yield from snapshot.allocs_by_job(member.namespace, member.id)
 
 

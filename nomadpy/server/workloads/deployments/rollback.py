@@ -10,8 +10,8 @@ from nomadpy.jobspec.data_mounts import detached_mounts
 from nomadpy.jobspec.multiregion import given_back
 from nomadpy.jobspec.validation.writers import writer_errors
 from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.scheduler.reconcile.canaries import described
 from nomadpy.scheduler.reconcile.descriptions import DEPLOYMENT_RUNNING, DEPLOYMENT_SUCCESSFUL
@@ -151,7 +151,7 @@ def is_safe_to_undo(snapshot: Snapshot, deployment: Deployment) -> bool:
             previous -= 1  # `up` stops a service to move its written files to volumes.
     if (
         stable is None
-        or STACK_KEY not in (stable.meta or {})
+        or owning_stack(stable) is None
         or stable.version != previous
         or any(state.progress_deadline for state in (deployment.task_groups or {}).values())
     ):

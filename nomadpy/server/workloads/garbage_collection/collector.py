@@ -25,8 +25,8 @@ from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import UNPLACED_RETENTION_NS, is_awaited, is_unreplaced
 from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.nodes.node import Node, has_left, is_drained, is_rebooting
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -88,7 +88,7 @@ def _awaits_restore(snapshot: Snapshot, job: Job) -> bool:
         return True
     if not job.stop or job.parent_id:
         return False
-    names = filter(None, (job.id, (job.meta or {}).get(STACK_KEY)))
+    names = filter(None, (job.id, owning_stack(job)))
     return any(snapshot.variable(job.namespace, restore_path(name)) for name in names)
 
 

@@ -14,13 +14,14 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.outcome import Cause, end_of
 from nomadpy.models.base import ZERO_TIME
+from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs import run as run_states
 from nomadpy.models.jobs.health import SCALED_TO_ZERO, HealthRecord, JobHealth, LastRun
 from nomadpy.models.jobs.job import Job, proxied_services_of
 from nomadpy.models.jobs.run import Run, Workers
 from nomadpy.models.jobs.stack_meta import OTHER_COMMAND_KEY
-from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
+from nomadpy.models.jobs.workers import runs_workers, workers_of
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
@@ -383,7 +384,7 @@ def _failed_deployment(
 def _assess_workers(
     snapshot: Snapshot, job: Job, block: Workers, now_ns: int, checks: Sequence[HealthCheck]
 ) -> Assessment:
-    child = snapshot.job(job.namespace, job.id + JOB_SUFFIX)
+    child = snapshot.job(job.namespace, pool_job_id(job.id))
     if child is None or not runs_workers(child):
         return Assessment(health_of_workers(snapshot, job, block, None))
     health, recheck_ns = assess(snapshot, child, now_ns, checks)

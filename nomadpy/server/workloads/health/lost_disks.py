@@ -6,7 +6,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import DISK_LOST
 from nomadpy.models.allocations.outcome import Cause
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.jobs.job import DATABASE_META
+from nomadpy.models.job_owner import owning_database
 
 REPORT_NS = 3600 * 10**9
 """How long the job is degraded. Nothing can bring the data back, so the report must expire."""
@@ -20,7 +20,7 @@ def lost_disk(allocs: Iterable[Allocation], now_ns: int) -> Cause | None:
             text.startswith(DISK_LOST)
             and not terminal(alloc)
             # A database's disk is sticky only to keep the member near its volume.
-            and not (alloc.job and DATABASE_META in (alloc.job.meta or ()))
+            and owning_database(alloc.job) is None
             and now_ns < alloc.create_time + REPORT_NS
         ):
             return Cause(text[0].lower() + text[1:], alloc.create_time, alloc.id)

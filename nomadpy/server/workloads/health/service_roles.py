@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 
-from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.job_owner import owning_database
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.network.service_tags import ELECTED_TAG
 from nomadpy.models.nodes.node import is_suspect
@@ -20,7 +21,7 @@ def outage(snapshot: Snapshot, job: Job, rows: Sequence[ServiceRegistration]) ->
     served = {row.service_name for row in current if row.status != "failure"}
     for row in tagged:
         if row.service_name not in served:
-            if DATABASE_META in (job.meta or {}):
+            if owning_database(job) is not None:
                 return "the database has no primary"
             return f'no instance of service "{row.service_name}" passes {_checks(snapshot, row)}'
     return ""

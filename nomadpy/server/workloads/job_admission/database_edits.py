@@ -1,6 +1,7 @@
 """Find what a job file would undo of the changes that `nomadpy postgres` made to a database's job. Pure."""
 
-from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.job_owner import owning_database
+from nomadpy.models.jobs.job import Job
 
 
 def undone_changes(present: Job, job: Job) -> list[str]:
@@ -18,7 +19,7 @@ def _managed(job: Job) -> dict[str, object]:
     groups = job.task_groups or ()
     tasks = [task for group in groups for task in group.tasks or () if task.name == "postgres"]
     return {
-        "ID": (job.meta or {}).get(DATABASE_META),
+        "ID": owning_database(job),
         "attached jobs": set((job.network_policy and job.network_policy.allow_from) or ()),
         "number of members": [group.count for group in groups if group.name == "postgres"],
         "image": [(task.config or {}).get("image") for task in tasks],

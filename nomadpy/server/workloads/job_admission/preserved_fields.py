@@ -8,7 +8,8 @@ import msgspec
 
 from nomadpy.jobspec.multiregion import given_back
 from nomadpy.models.calls import JobWrite
-from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.job_owner import owning_database
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.resources import Resources
 from nomadpy.models.jobs.task import Task
 from nomadpy.scheduler.scaling.registered_counts import Counted, Wishes, settle
@@ -32,7 +33,7 @@ def with_preserved_fields(job: Job, request: JobWrite, snapshot: Snapshot) -> Co
     counted = settle(job, present, wishes, events=events)
     # The `postgres` commands edit the current version, so they enforce its index and send no file.
     is_edit = request.enforce_index is not None and request.submission is None
-    if present and DATABASE_META in (present.meta or ()) and not is_edit:
+    if present and owning_database(present) is not None and not is_edit:
         lost = [*counted.lost, *undone_changes(present, counted.job)]
         return msgspec.structs.replace(counted, lost=lost)
     return counted
