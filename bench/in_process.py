@@ -3,6 +3,7 @@
 Each job is registered, scheduled and applied before the next, as with a single evaluation worker.
 """
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.jobs.job import EphemeralDisk, Job, TaskGroup
 from nomadpy.models.jobs.resources import RequestedDevice, Resources
@@ -57,7 +58,7 @@ class Cluster:
     """A set of nodes and their scheduler."""
 
     def __init__(self, members: list[Node], algorithm: str) -> None:
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.entropy: Entropy = SeededEntropy(1)
         self.table = NodeTable()
         self.store.subscribe(self.table.note)

@@ -13,6 +13,7 @@ import tracemalloc
 
 from bench.in_process import START_NS, Cluster, one_group
 from nomadpy.agent.runner import events
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands, formats
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
@@ -24,7 +25,7 @@ from nomadpy.state.engine.store import StateStore
 
 
 def _encoded(command: commands.Command) -> bytes:
-    return EntryCodec().encode(commands.Entry(command=command, now_ns=START_NS))
+    return EntryCodec(SCHEMA).encode(commands.Entry(command=command, now_ns=START_NS))
 
 
 def _report(allocs: list[Allocation]) -> bytes:
@@ -85,7 +86,7 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("--shape", default="big")
     first, plans, reports = _entries(parser.parse_args())
-    machine = StateMachine(StateStore())
+    machine = StateMachine(StateStore(SCHEMA))
     _apply(machine, first)
     tracemalloc.start()
     for label, entries in (("placed", plans), ("running", reports)):

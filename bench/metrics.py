@@ -11,6 +11,7 @@ import statistics
 import time
 
 from nomadpy.daemon.gauges.jobs import JobSummaryGauges
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.jobs.job import JobSummary, TaskGroupSummary
 from nomadpy.runtime.metrics import Registry
 from nomadpy.state import schema
@@ -29,7 +30,7 @@ def change(store: StateStore, numbers: range, running: int) -> None:
 
 def measure(groups: int, times: int) -> None:
     """Print the duration of the first scrape, and the median of later ones in both formats."""
-    store, registry = StateStore(), Registry(labels={"host": "server"})
+    store, registry = StateStore(SCHEMA), Registry(labels={"host": "server"})
     summaries = JobSummaryGauges(registry)
     registry.collect_with(lambda _: summaries.update(store.snapshot()))
     change(store, range(groups), 1)

@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands, formats
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -59,7 +60,7 @@ class Log:
     """Applies commands to a state machine, and times them."""
 
     def __init__(self) -> None:
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.machine = StateMachine(self.store)
         self.archive_ms: list[float] = []
 

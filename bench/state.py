@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import decode_entry, encode_entry
 from nomadpy.fsm.commands import (
@@ -122,7 +123,7 @@ class Bench:
     """A state machine and its benchmarks."""
 
     def __init__(self) -> None:
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.machine = StateMachine(self.store)
 
     def apply(self, command: Command) -> None:
@@ -190,7 +191,7 @@ class Bench:
             for number in range(6)
         ]
         print(f"an entry with a plan of {PLACED} placements: {len(entries[0]) / 1024:.0f} KiB")
-        best("decode it", lambda: decode_entry(entries[0]))
+        best("decode it", lambda: decode_entry(entries[0], SCHEMA))
         queue = iter(entries)
         best(
             "apply it, decoding included", lambda: self.machine.apply(store.index + 1, next(queue))
@@ -235,7 +236,7 @@ class Bench:
         best("write a snapshot of it all", lambda: list(persist.write(snapshot)), runs=2)
         chunks = list(persist.write(snapshot))
         print(f"a snapshot: {sum(map(len, chunks)) / 1e6:.0f} MB")
-        best("read it back", lambda: persist.read(chunks), runs=2)
+        best("read it back", lambda: persist.read(chunks, SCHEMA), runs=2)
         best("checksum", lambda: checksum(snapshot), runs=2)
         best("sums of all tables", lambda: sum(1 for _ in table_sums(snapshot, {})), runs=2)
         steps, longest = table_sums(snapshot, {}), 0.0

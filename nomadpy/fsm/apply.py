@@ -14,22 +14,6 @@ import msgspec
 from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.codec import EntryCodec, unknown_tag
 from nomadpy.fsm.commands import Applied, Command, Entry
-from nomadpy.fsm.handlers import (
-    access,
-    catalog,
-    cluster,
-    csi,
-    frameworks,
-    handlers_of,
-    jobs,
-    kv,
-    nodes,
-    overlay,
-    releases,
-    runs,
-    scheduling,
-    storage,
-)
 from nomadpy.fsm.restoring import Restoring
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import (
@@ -90,7 +74,7 @@ class StateMachine:
         self.store = store
         self.on_checkpoint: Callable[[int, Generator[None, None, Sums]], None] | None = None
         self._reads = reads
-        self._codec = codec or EntryCodec()
+        self._codec = codec or EntryCodec(store.schema)
         self._requests = dedup.Requests()
         self._restoring = Restoring(store.snapshot)
         self._packed = PackedRows()
@@ -107,7 +91,7 @@ class StateMachine:
         try:
             entry = self._codec.decode(data)
         except msgspec.DecodeError as error:
-            unknown = unknown_tag(data)
+            unknown = unknown_tag(data, self.store.schema)
             if unknown is not None:
                 raise LogFormatError(
                     f"entry {index} of the log is a command with the tag {unknown}, which came with a version newer than "
@@ -168,7 +152,7 @@ class StateMachine:
 
     def prepare_restore(self, chunks: Iterable[bytes]) -> Callable[[], None]:
         """Decode a snapshot in any thread, and return a function that installs it. Raises the same errors as `restore`."""
-        restored = persist.read(chunks, self.store.snapshot)
+        restored = persist.read(chunks, self.store.schema, self.store.snapshot)
         formats.check_readable(restored.snapshot.log_format(), self._reads, "the raft snapshot")
         requests = dedup.Requests()
         try:
@@ -202,7 +186,7 @@ class StateMachine:
         tx = self.store.transaction(index, entry.now_ns, type(command).__name__)
         try:
             with tx:
-                value = _HANDLERS[type(entry.command)](tx, entry.command)
+                value = tx.schema.handlers[type(command)](tx, command)
         except NomadError as refused:
             error = refused
         except LOCAL_FAILURES:
@@ -239,7 +223,7 @@ class StateMachine:
         indexes |= held_indexes(before)
         if before.log_format() < 2:
             indexes[RESTORED] = before.table_index(RESTORED)
-        restored = Snapshot(index, _restored_tables(before, snapshot), indexes)
+        restored = Snapshot(index, _restored_tables(before, snapshot), indexes, before.schema)
         restored = migrated(restored, snapshot.log_format(), now_ns)
         restored = restored_tokens.keep_tokens(before, restored)
         restored = restored_locks.keep_holders(before, restored)
@@ -293,22 +277,6 @@ def _keep_log_format(before: Snapshot, restored: Snapshot) -> dict[str, Table[An
     writer.put(ONLY, kept)
     return {**restored.tables, CLUSTER.name: writer.commit()}
 
-
-_HANDLERS = handlers_of(
-    access,
-    catalog,
-    cluster,
-    csi,
-    frameworks,
-    jobs,
-    kv,
-    nodes,
-    overlay,
-    releases,
-    runs,
-    scheduling,
-    storage,
-)
 
 _WHOLE_STATE: dict[type[Command], Callable[[StateMachine, int, Any, int], Applied | NomadError]] = {
     commands.RestorePart: StateMachine._stage_restore_part,

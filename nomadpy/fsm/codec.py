@@ -1,16 +1,28 @@
 """Encode and decode log entries: msgpack, compressed with zlib when it is long."""
 
+import functools
+import operator
 import zlib
-from typing import get_args
+from typing import Any
 
 import msgspec
 
-from nomadpy.fsm.commands import Command, Entry, PackedPlans, PlanResults
+from nomadpy.fsm.commands import (
+    Checkpoint,
+    Command,
+    Entry,
+    PackedPlans,
+    PlanResults,
+    Restore,
+    RestorePart,
+)
+from nomadpy.fsm.formats import tag_of
 from nomadpy.fsm.packing import pack
+from nomadpy.state.engine.modules import Schema
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Entry)
-_LAST_TAG = max(int(str(kind.__struct_config__.tag)) for kind in get_args(Command))
+_WITHOUT_HANDLER = (RestorePart, Restore, Checkpoint)
+"""The state machine applies these itself, because they operate on the whole state."""
 
 COMPRESS_ABOVE = 4096
 """In bytes. A plan with 1,000 placements shrinks from 900 KiB to 65 KiB in 2 ms, which saves disk and network I/O."""
@@ -18,6 +30,18 @@ COMPRESS_ABOVE = 4096
 MAX_DECODED = 256 << 20
 _ZLIB = b"\x78"
 """The first byte of a zlib stream. An uncompressed entry is a msgpack map, which never starts with this byte."""
+
+
+@functools.cache
+def commands_of(schema: Schema) -> tuple[type[Command], ...]:
+    """Return all of a schema's commands, in the order of their tags."""
+    return tuple(sorted((*schema.handlers, *_WITHOUT_HANDLER), key=tag_of))
+
+
+@functools.cache
+def _decoder_of(schema: Schema) -> msgspec.msgpack.Decoder[Entry]:
+    union: Any = functools.reduce(operator.or_, commands_of(schema))
+    return msgspec.msgpack.Decoder(Entry[union])
 
 
 def encode_entry(entry: Entry) -> bytes:
@@ -41,7 +65,8 @@ class EntryCodec:
     The cache is keyed by the encoded bytes, and each entry is returned once.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
         self._cache: dict[bytes, Entry] = {}
 
     def encode(self, entry: Entry) -> bytes:
@@ -58,7 +83,7 @@ class EntryCodec:
     def decode(self, data: bytes) -> Entry:
         """Like `decode_entry`, but uses the cache."""
         cached = self._cache.pop(data, None) if self._cache else None
-        return decode_entry(data) if cached is None else cached
+        return decode_entry(data, self._schema) if cached is None else cached
 
 
 _REMEMBERED_PLANS = 16
@@ -74,20 +99,20 @@ class _Unknown(msgspec.Struct, frozen=True):
     command: _Tagged
 
 
-def unknown_tag(data: bytes) -> int | None:
+def unknown_tag(data: bytes, schema: Schema) -> int | None:
     """Return the unknown command tag that made `decode_entry` fail, or None if it failed for another reason."""
     try:
         tag = msgspec.msgpack.decode(_decompress(data), type=_Unknown).command.type
     except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
-    return tag if tag > _LAST_TAG else None
+    return tag if tag > tag_of(commands_of(schema)[-1]) else None
 
 
-def decode_entry(data: bytes) -> Entry:
+def decode_entry(data: bytes, schema: Schema) -> Entry:
     """The inverse of `encode_entry`. Raises msgspec.DecodeError, which includes ValidationError."""
     data = _decompress(data)
     try:
-        return _decoder.decode(data)
+        return _decoder_of(schema).decode(data)
     except (UnicodeDecodeError, RecursionError) as error:
         # msgspec does not raise ValidationError for invalid UTF-8 or excessive nesting.
         raise msgspec.DecodeError(f"entry is damaged: {error}") from error

@@ -57,12 +57,17 @@ def format_of_tag(tag: int) -> int:
     return max(version for version, first in FIRST_TAGS.items() if first <= tag)
 
 
+def tag_of(kind: type[Command]) -> int:
+    """Return the number that identifies a command in the log."""
+    tag = kind.__struct_config__.tag
+    assert isinstance(tag, int)
+    return tag
+
+
 @functools.cache
 def format_of(kind: type[Command]) -> int:
     """Return the format that introduced a command."""
-    tag = kind.__struct_config__.tag
-    assert isinstance(tag, int)
-    return format_of_tag(tag)
+    return format_of_tag(tag_of(kind))
 
 
 def needs_finalization(feature: str, needed: int, current: int) -> str:

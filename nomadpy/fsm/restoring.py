@@ -25,7 +25,7 @@ class Restoring:
     def _clear(self) -> None:
         self._id = ""
         self._parts: list[bytes] = []
-        self._reader = persist.Reader(present=self._present)
+        self._reader = persist.Reader(self._present().schema, present=self._present)
         self._failure = ""
         self._digest = hashlib.sha256()
 

@@ -27,6 +27,7 @@ from nomadpy.backups.encryption import (
 from nomadpy.backups.s3 import Bucket, directory_of
 from nomadpy.config.load import load
 from nomadpy.config.model import Config
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.local import snapshot_keys
 from nomadpy.local.snapshot_keys import SavingKey
 from nomadpy.runtime.errors import NomadError
@@ -81,7 +82,7 @@ class SnapshotSource:
     def check(self, file: IO[bytes]) -> archive.Contents:
         """Verify and rewind what `open` yielded. The caller closes the result's state. Raises CliError."""
         with self._reporting_errors():
-            contents = archive.read(file)
+            contents = archive.read(file, SCHEMA)
             file.seek(0)
         return contents
 
@@ -184,7 +185,7 @@ def write_redacted(contents: archive.Contents, path: Path) -> None:
     with _saving(path):
         archive.write(file, contents.meta, persist.write(shareable(archive.state_of(contents))))
         file.seek(0)
-        archive.read(file).state.close()
+        archive.read(file, SCHEMA).state.close()
         replace_file(path, file.getvalue(), 0o600)
 
 
@@ -207,7 +208,7 @@ def _download(client: Client, key: str, *, stale: bool) -> bytes:
 def _contents(data: bytes, key: str) -> archive.Contents:
     file = io.BytesIO(data)
     if not is_encrypted(file):
-        return archive.read(file)
+        return archive.read(file, SCHEMA)
     with tempfile.TemporaryFile() as plain:
         try:
             BackupKeys(Path("this machine"), key).decrypt(file, plain)
@@ -216,7 +217,7 @@ def _contents(data: bytes, key: str) -> archive.Contents:
                 "The snapshot cannot be verified, because the agent is older than the servers. Use a server's address."
             ) from error
         plain.seek(0)
-        return archive.read(plain)
+        return archive.read(plain, SCHEMA)
 
 
 @contextlib.contextmanager

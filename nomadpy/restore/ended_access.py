@@ -24,7 +24,7 @@ class Ended(NamedTuple):
 
 def apply_record(state: Snapshot, record: AccessRecord, now_ns: int) -> Ended:
     """Return the state with only the tokens, certificates and CA that the record still accepts."""
-    access, store, notes = record.access, StateStore(), []
+    access, store, notes = record.access, StateStore(state.schema), []
     # The index is exact within one cluster's log. The time also works after a restore has continued an earlier state.
     known = [
         token

@@ -14,6 +14,7 @@ from nomadpy.backups import access_record, recovery_file
 from nomadpy.backups.access_record import Access, AccessRecord
 from nomadpy.backups.s3 import StoredBackup
 from nomadpy.config.addresses import split_host_port
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import formats
 from nomadpy.jobspec.children import is_parent
 from nomadpy.models.access.root_key import RootKey
@@ -169,7 +170,7 @@ def _intact_snapshots(
         try:
             with tempfile.TemporaryFile() as file:
                 has_current_keys = recovery_file.download(recovery, backup, file)
-                contents = archive.read(file)
+                contents = archive.read(file, SCHEMA)
         except CorruptionError as error:
             warn(f"Skipping the snapshot from {time}: {error.message}")
         else:

@@ -40,7 +40,7 @@ def for_new_hosts(
 
     rehearsal_ca: makes it a rehearsal. With its own CA, neither cluster accepts the other's agents.
     """
-    store = StateStore()
+    store = StateStore(state.schema)
     store.replace(state)
     with store.transaction(state.index + 1, now_ns) as tx:
         for job in live_jobs(state):

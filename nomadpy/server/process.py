@@ -33,6 +33,7 @@ from nomadpy.server.kernel.fsm_timing import MeasuredStateMachine
 from nomadpy.server.kernel.long_work import RunBlocking as RunScheduler
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.kernel.web import Web, no_web
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER
 
@@ -43,6 +44,8 @@ class BaseServerProcess[S: CoreServer]:
     """
 
     server_class: type[S]
+    schema: Schema
+    """The state modules of the core and of that server's features."""
     job_checks: Sequence[BlockCheck] = ()
     """The client's checks for submitted jobs."""
 
@@ -73,8 +76,8 @@ class BaseServerProcess[S: CoreServer]:
         clock = self._clock = LoopClock(clock)
         self.gate = gate or PeerGate()
         network = GatedNetwork(network, self.gate)
-        self.store = StateStore()
-        codec = EntryCodec()
+        self.store = StateStore(self.schema)
+        codec = EntryCodec(self.schema)
         self.state_machine = StateMachine(self.store, codec, reads=settings.log_formats)
         self.raft = RaftNode(
             msgspec.structs.replace(

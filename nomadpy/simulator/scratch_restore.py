@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import formats
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.calls import Read, VariableApply
@@ -78,7 +79,7 @@ def verify(
     source: IO[bytes], keyring: Keyring, password: str | None = None, earlier: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Summarize the snapshot's contents. Raises NomadError if it is not usable."""
-    contents = archive.read(source)
+    contents = archive.read(source, SCHEMA)
     with contents.state:
         if contents.redacted:
             raise CorruptionError("it was redacted, so it has no keys")

@@ -47,7 +47,7 @@ _NO_COUNTS = TaskGroupSummary()
 def settle(tx: Transaction) -> None:
     """Write all derived rows. Called once, after the transaction's other writes."""
     changes = tx.changes()
-    if schema.PLAIN_DATA.issuperset([change.table for change in changes]):
+    if tx.schema.plain_data.issuperset([change.table for change in changes]):
         return
     allocs = [c for c in changes if c.table == "allocs"]
     finished = services.follow(tx, changes)

@@ -52,6 +52,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import Rank
 from nomadpy.state import archived_runs, run_locator, schema
 from nomadpy.state.claim_index import ANY_PROXY_PORT, ClaimKey
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.table import (
     Rows,
@@ -63,7 +64,7 @@ from nomadpy.state.engine.table import (
     under,
     values,
 )
-from nomadpy.state.schema import ClusterMetadata
+from nomadpy.state.schema import ClusterMetadata, JobKey, QueueKey
 
 DEFAULT_SCHEDULER_CONFIG = SchedulerConfiguration(
     scheduler_algorithm="binpack",
@@ -83,6 +84,8 @@ class Reads:
     """Queries on the state. Subclasses provide the rows and table indexes."""
 
     __slots__ = ()
+
+    schema: Schema
 
     def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table."""
@@ -209,7 +212,7 @@ class Reads:
         """The number of a parent's queued and running children."""
         return self.rows(schema.QUEUED_CHILDREN).count("parent", (namespace, parent_id))
 
-    def waiting_children(self, queue: schema.QueueKey) -> Span[QueuedChild]:
+    def waiting_children(self, queue: QueueKey) -> Span[QueuedChild]:
         """The children waiting in a queue, in order."""
         rows = self.rows(schema.QUEUED_CHILDREN)
         in_queue_order = ordered(rows, schema.QUEUED_CHILDREN, "turn")
@@ -300,9 +303,7 @@ class Reads:
 
         return self._newest_run((job.namespace, job.id), is_of_version)
 
-    def _newest_run(
-        self, job: schema.JobKey, accept: Callable[[StoredRun], bool]
-    ) -> StoredRun | None:
+    def _newest_run(self, job: JobKey, accept: Callable[[StoredRun], bool]) -> StoredRun | None:
         rows = select(self.rows(schema.RUNS), "run_job", job)
         return archived_runs.newest(self, run_locator.run_job_name(*job), rows, accept)
 
@@ -448,7 +449,7 @@ class Reads:
 
     def encrypted_with(self, key_id: str) -> int:
         """Return the number of rows that a root key encrypts."""
-        encrypted = (spec for spec in schema.TABLES.values() if "root_key" in spec.indexes)
+        encrypted = (spec for spec in self.schema.tables.values() if "root_key" in spec.indexes)
         return sum(self.rows(spec).count("root_key", key_id) for spec in encrypted)
 
     def locked_variables(self) -> list[StoredVariable]:

@@ -1,8 +1,9 @@
-"""Declare all tables and indexes, and a new cluster's initial state.
+"""Declare the core's tables and indexes, and a new cluster's initial state.
 
 Keys and indexes are not part of any format: snapshots store only rows, and indexes are rebuilt.
 """
 
+from collections.abc import Iterable
 from enum import IntEnum
 from operator import attrgetter, itemgetter
 from typing import Any
@@ -94,7 +95,6 @@ from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import place_in_queue, waiting_place
-from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.models.statuses import (
     CLIENT_TERMINAL,
     DEPLOYMENT_TERMINAL,
@@ -616,6 +616,7 @@ VARIABLES: TableSpec[VariableKey, StoredVariable] = TableSpec(
         amounts=_use_of_variable,
     ),
     first_index=1,
+    is_plain=True,
 )
 KV: TableSpec[KVKey, StoredEntry] = TableSpec(
     "kv",
@@ -629,12 +630,14 @@ KV: TableSpec[KVKey, StoredEntry] = TableSpec(
     sums=SumSpec(
         kind=lambda entry: (entry.namespace, stored_bytes(entry)), amounts=_use_of_kv_entry
     ),
+    is_plain=True,
 )
 KV_TOMBSTONES: TableSpec[KVKey, Tombstone] = TableSpec(
     "kv_tombstones",
     key_type=KVKey,
     row_type=Tombstone,
     indexes={"namespace": attrgetter("namespace")},
+    is_plain=True,
 )
 SESSIONS: TableSpec[SessionKey, Session] = TableSpec(
     "sessions",
@@ -850,21 +853,6 @@ WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
 IMAGES: TableSpec[ImageKey, Image] = TableSpec(
     "images", key_type=ImageKey, row_type=Image, indexes={"namespace": attrgetter("namespace")}
 )
-RELEASES: TableSpec[str, StoredRelease] = TableSpec(
-    "releases",
-    key_type=str,
-    row_type=StoredRelease,
-    indexes={
-        "stack": lambda row: (
-            None if row.release.is_scaling else (row.release.namespace, row.release.stack)
-        ),
-        "scaled": lambda row: (
-            (row.release.namespace, row.release.stack) if row.release.is_scaling else None
-        ),
-        "active": lambda row: row.release.phase != "done" or None,
-    },
-    first_index=1,
-)
 RUN_BLOBS: TableSpec[tuple[str, str], RunBlob] = TableSpec(
     "run_blobs",
     key_type=tuple[str, str],
@@ -940,26 +928,17 @@ POOL_SCALING: TableSpec[str, PoolScaling] = TableSpec(
     "pool_scaling", key_type=str, row_type=PoolScaling, first_index=1
 )
 
-TABLES: dict[str, TableSpec[Any, Any]] = {
-    spec.name: spec for spec in list(globals().values()) if isinstance(spec, TableSpec)
-}
-"""Every table declared above, by name."""
-PLAIN_DATA = frozenset(spec.name for spec in (VARIABLES, KV, KV_TOMBSTONES))
-"""Tables that are written often, from which nothing is derived, and which the scheduler never reads."""
-SCHEDULING_INPUTS = frozenset(TABLES) - PLAIN_DATA
-
-FIRST_INDEXES: dict[str, int] = {
-    **{spec.name: spec.first_index for spec in TABLES.values()},
-    # Tables that the API can list but that are always empty. Their index is 1, as on a new server.
-    "scaling_policies": 1,
-    # Not a table: the index of the last snapshot restore by an operator.
-    RESTORED: 0,
-}
+SCHEDULING_INPUTS = frozenset(
+    spec.name
+    for spec in list(globals().values())
+    if isinstance(spec, TableSpec) and not spec.is_plain
+)
+"""The tables that the scheduler may read. It reads no feature's."""
 
 
-def first_tables() -> dict[str, Table[Any, Any]]:
+def first_tables(specs: Iterable[TableSpec[Any, Any]]) -> dict[str, Table[Any, Any]]:
     """The tables of a new cluster: the built-in node pools and the default namespace, all at index 1."""
-    tables = {name: table_of(spec) for name, spec in TABLES.items()}
+    tables = {spec.name: table_of(spec) for spec in specs}
     pools = [
         NodePool(
             name=name,

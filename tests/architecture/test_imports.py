@@ -29,7 +29,15 @@ def imports_of(graph):
 
 
 def test_the_product_has_no_import_cycles(import_graph):
-    assert_acyclic(imports_of(import_graph))
+    imports = imports_of(import_graph)
+    # A snapshot refers to its schema, whose hooks take snapshots. Only the type checker follows these imports.
+    engine = "nomadpy.state.engine"
+    imports[f"{engine}.modules"] -= {
+        "nomadpy.state.reads",
+        f"{engine}.snapshot",
+        f"{engine}.transaction",
+    }
+    assert_acyclic(imports)
 
 
 def test_the_fault_harness_has_no_import_cycles():

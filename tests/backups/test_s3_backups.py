@@ -16,6 +16,7 @@ from nomadpy.backups.encryption import MAGIC
 from nomadpy.backups.s3 import Bucket, StorageError, backup_name
 from nomadpy.config.blocks import AwsStorage
 from nomadpy.config.load import load_text
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.runtime.errors import ConfigError
 from nomadpy.server.cluster.snapshots.destinations import S3Destination
 from nomadpy.state.engine.store import StateStore
@@ -46,7 +47,7 @@ def destination(s3, bucket, key_file, **changes):
 
 
 async def save(target, now_ns, cluster=CLUSTER):
-    state = StateStore().snapshot()
+    state = StateStore(SCHEMA).snapshot()
     meta = archive.Meta(id=f"saved-{now_ns}", index=state.index, term=1)
     return await target.write(cluster, meta, now_ns, state)
 

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from nomadpy.backups.encryption import BackupKeys, generate_key
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
@@ -55,13 +56,13 @@ def rows():
 
 def snapshot(rows, table="", redact=False, **changes):
     """An archive of the rows, with fields of one table's row changed."""
-    empty = StateStore().snapshot()
+    empty = StateStore(SCHEMA).snapshot()
     tables = dict(empty.tables)
     for name, (key, row) in rows.items():
         writer = tables[name].writer()
         writer.put(key, msgspec.structs.replace(row, **changes) if name == table else row)
         tables[name] = writer.commit()
-    state, file = Snapshot(INDEX, tables, empty.table_indexes), io.BytesIO()
+    state, file = Snapshot(INDEX, tables, empty.table_indexes, SCHEMA), io.BytesIO()
     state = archive.without_secrets(state) if redact else state
     archive.write(file, archive.Meta(id="x", index=INDEX, term=7), persist.write(state))
     file.seek(0)

@@ -11,6 +11,7 @@ import msgspec
 
 from nomadpy.api.bodies import JobsParseRequest
 from nomadpy.api.routes.job_parsing import parsed
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.jobspec.parsing.decode import decode
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
@@ -27,7 +28,7 @@ _NUMBERS = itertools.count()
 # Nomad's handlers panic on a few inputs and close the connection.
 _REJECTIONS = (ApiError, ConnectionResetError, InvalidRequestError, ValidationError)
 _SETTINGS = ServerSettings(id="id", name="name", rpc_address="127.0.0.1:4647")
-_EMPTY = StateStore().snapshot()
+_EMPTY = StateStore(SCHEMA).snapshot()
 
 
 def parse(agent, text, *, canonicalize=False):

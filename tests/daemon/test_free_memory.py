@@ -7,6 +7,7 @@ import pytest
 
 from nomadpy.daemon import free_memory
 from nomadpy.daemon.free_memory import FreeMemory
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.runtime import libc
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.schema import CLUSTER
@@ -34,7 +35,7 @@ async def test_a_restore_is_followed_by_a_trim(monkeypatch: pytest.MonkeyPatch) 
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(free_memory, "PAUSES_S", (0,))
     monkeypatch.setattr(libc, "malloc_trim", lambda: loop.call_soon_threadsafe(trimmed.set))
-    store = StateStore()
+    store = StateStore(SCHEMA)
     task = asyncio.create_task(FreeMemory(store).run())
     store.replace(store.snapshot())
     async with asyncio.timeout(10):
@@ -47,7 +48,7 @@ async def test_a_restore_is_followed_by_a_trim(monkeypatch: pytest.MonkeyPatch) 
 async def test_a_state_that_was_held_for_long_is_freed_in_another_thread(monkeypatch) -> None:
     monkeypatch.setattr(free_memory, "MANY_ROWS", 5)
     monkeypatch.setattr(free_memory, "LOOK_S", 0.01)
-    store, freed_by = StateStore(), {}
+    store, freed_by = StateStore(SCHEMA), {}
 
     class Row(int):
         def __del__(self) -> None:

@@ -3,6 +3,7 @@
 import copy
 from typing import Any
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.findings.report import findings
 from nomadpy.jobspec.parsing.decode import decode
@@ -16,7 +17,7 @@ from tests.fields.inventory import Field
 from tests.support.server.admission_rules import RULES
 
 _SETTINGS = ServerSettings(id="id", name="name", rpc_address="127.0.0.1:4647")
-_EMPTY = StateStore().snapshot()
+_EMPTY = StateStore(SCHEMA).snapshot()
 _RULE = {"LTarget": "${attr.kernel.name}", "Operand": "=", "RTarget": "linux"}
 _LISTENER = {"Port": 9000, "Protocol": "tcp", "Services": [{"Name": "other"}]}
 REQUIRED: dict[str, dict[str, Any]] = {

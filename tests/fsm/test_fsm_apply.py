@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from nomadpy.fsm import apply, dedup
+from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.fsm import dedup
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import (
@@ -128,7 +129,7 @@ def test_a_bug_in_a_handler_is_an_error_value_and_leaves_nothing_half_done(
         nodes.register(tx, node())
         raise ZeroDivisionError("a bug")
 
-    monkeypatch.setitem(apply._HANDLERS, Noop, broken)
+    monkeypatch.setitem(SCHEMA.handlers, Noop, broken)
     m = Machine()
     with caplog.at_level(logging.ERROR):
         error = m.apply_rejected(Noop())
@@ -150,7 +151,7 @@ def test_local_failure_is_not_a_command_result(
     m = Machine()
     m.run(Noop())
     with monkeypatch.context() as patched:
-        patched.setitem(apply._HANDLERS, Noop, fails)
+        patched.setitem(SCHEMA.handlers, Noop, fails)
         entry = encode_entry(Entry(request_id="r1", now_ns=START_NS, command=Noop()))
         with pytest.raises(type(failure)):
             m.machine.apply(2, entry)
@@ -226,7 +227,7 @@ def test_snapshot_is_unaffected_by_later_entries() -> None:
     before = m.machine.checksum()
     capture = m.machine.snapshot()
     m.run(JobRegister(job=job("other")), request_id="r9")
-    target = StateMachine(StateStore())
+    target = StateMachine(StateStore(SCHEMA))
     target.restore(capture())
     assert target.checksum() == before
     target.restore(capture())

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
@@ -22,7 +23,7 @@ def entry(number: int = 1) -> Entry:
 
 
 def prepared(codec: EntryCodec | None) -> StateMachine:
-    machine = StateMachine(StateStore(), codec)
+    machine = StateMachine(StateStore(SCHEMA), codec)
     new_machine = Machine()
     new_machine.run(commands.NodeRegister(node=node()))
     new_machine.run(JobRegister(job=job(), evaluation=evaluation("e1")))
@@ -32,7 +33,7 @@ def prepared(codec: EntryCodec | None) -> StateMachine:
 
 
 def test_locally_encoded_plan_produces_the_same_state_as_on_other_servers() -> None:
-    codec = EntryCodec()
+    codec = EntryCodec(SCHEMA)
     own, other = prepared(codec), prepared(None)
     data = codec.encode(entry())
     # A copy, as in the log: equal bytes, but a different object.
@@ -43,7 +44,7 @@ def test_locally_encoded_plan_produces_the_same_state_as_on_other_servers() -> N
 
 
 def test_a_packed_plan_is_not_unpacked_where_it_was_encoded() -> None:
-    codec = EntryCodec()
+    codec = EntryCodec(SCHEMA)
     new_entry = entry()
     data = codec.encode(new_entry)
     assert codec.decode(data) is new_entry
@@ -54,7 +55,7 @@ def test_a_packed_plan_is_not_unpacked_where_it_was_encoded() -> None:
 
 
 def test_unapplied_entries_are_evicted() -> None:
-    codec = EntryCodec()
+    codec = EntryCodec(SCHEMA)
     entries = [entry(number) for number in range(40)]
     texts = [codec.encode(entry) for entry in entries]
     kept = [
@@ -66,7 +67,7 @@ def test_unapplied_entries_are_evicted() -> None:
 
 
 def test_other_commands_are_decoded_everywhere() -> None:
-    codec = EntryCodec()
+    codec = EntryCodec(SCHEMA)
     entry = Entry(now_ns=START_NS, command=JobRegister(job=job(), evaluation=None))
     decoded = codec.decode(codec.encode(entry))
     assert decoded == entry

@@ -1,42 +1,37 @@
 """Old log entries always decode, and a corrupt entry returns an error instead of raising."""
 
-import typing
-
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nomadpy.fsm.apply import _HANDLERS, _WHOLE_STATE
-from nomadpy.fsm.codec import COMPRESS_ABOVE, decode_entry, encode_entry
+from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.fsm.apply import _WHOLE_STATE
+from nomadpy.fsm.codec import COMPRESS_ABOVE, commands_of, decode_entry, encode_entry
 from nomadpy.fsm.commands import Command, Entry, EvalUpsert
 from nomadpy.runtime.errors import LogFormatError, NomadError
 from tests.support.fsm.command_samples import COMMANDS, case_of, entry_of
 from tests.support.fsm.fsm_samples import Machine, evaluation
 
-KINDS = typing.get_args(Command)
+KINDS = commands_of(SCHEMA)
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: type(command).__name__)
 def test_the_recorded_case_of_a_command_decodes(command: Command) -> None:
-    assert decode_entry(bytes.fromhex(case_of(command).read_text())) == entry_of(command)
+    assert decode_entry(bytes.fromhex(case_of(command).read_text()), SCHEMA) == entry_of(command)
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: type(command).__name__)
 def test_command_round_trips_through_the_log(command: Command) -> None:
-    assert decode_entry(encode_entry(entry_of(command))) == entry_of(command)
+    assert decode_entry(encode_entry(entry_of(command)), SCHEMA) == entry_of(command)
 
 
 def test_every_command_has_a_case_a_handler_and_a_unique_tag() -> None:
-    assert [type(command) for command in COMMANDS] == list(KINDS) == list(_in_tag_order())
-    assert set(_HANDLERS) | set(_WHOLE_STATE) == set(KINDS)
+    assert [type(command) for command in COMMANDS] == list(KINDS)
+    assert set(SCHEMA.handlers) | set(_WHOLE_STATE) == set(Command.__subclasses__())
     tags = [kind.__struct_config__.tag for kind in KINDS]
     assert len(set(tags)) == len(tags)
     assert tags[:36] == list(range(1, 37))
-
-
-def _in_tag_order() -> list[type]:
-    return sorted(KINDS, key=lambda kind: kind.__struct_config__.tag)
 
 
 def test_a_long_entry_is_compressed_and_a_short_one_is_not() -> None:
@@ -45,14 +40,14 @@ def test_a_long_entry_is_compressed_and_a_short_one_is_not() -> None:
     long = Entry(command=EvalUpsert(evals=[evaluation(f"e{n}") for n in range(200)]))
     assert len(msgspec.msgpack.encode(long)) > COMPRESS_ABOVE
     assert len(encode_entry(long)) < len(msgspec.msgpack.encode(long)) / 4
-    assert decode_entry(encode_entry(long)) == long
+    assert decode_entry(encode_entry(long), SCHEMA) == long
 
 
 def test_an_unknown_field_of_a_newer_server_is_skipped() -> None:
     raw = msgspec.msgpack.decode(encode_entry(Entry(command=EvalUpsert(evals=[]), request_id="r")))
     raw["command"]["new_field"] = 1
     raw["other"] = 2
-    assert decode_entry(msgspec.msgpack.encode(raw)).request_id == "r"
+    assert decode_entry(msgspec.msgpack.encode(raw), SCHEMA).request_id == "r"
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ import hashlib
 import msgspec
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -26,7 +27,7 @@ from tests.support.fsm.fsm_samples import Machine, job
 
 
 def machine(lowest: int, highest: int) -> StateMachine:
-    return StateMachine(StateStore(), reads=(lowest, highest))
+    return StateMachine(StateStore(SCHEMA), reads=(lowest, highest))
 
 
 def test_command_belongs_to_the_format_that_introduced_its_tag() -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.commands import (
     AllocClientUpdate,
     HostVolumeUpsert,
@@ -97,7 +98,7 @@ def test_namespace_usage_tracks_allocations_and_survives_a_snapshot(m: Machine) 
     place_allocs(m, "a1", "a2", "a3")
     three = {name: 3 * amount for name, amount in ALLOC_USAGE.items()}
     assert m.state.use_of("team-a") == three
-    restored = persist.read(persist.write(m.state)).snapshot
+    restored = persist.read(persist.write(m.state), SCHEMA).snapshot
     assert restored.use_of("team-a") == three
     m.run(AllocClientUpdate(allocs=[alloc("a1", client_status="running")]))
     assert m.state.use_of("team-a") == three

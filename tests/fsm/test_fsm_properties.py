@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -430,7 +431,7 @@ def test_same_log_produces_the_same_state_despite_retries_and_restores(
         encode_entry(Entry(request_id=f"r{n}", now_ns=START_NS + n * SECOND, command=command))
         for n, command in enumerate([*_setup_commands(), *sequence])
     ]
-    first, second = StateMachine(StateStore()), StateMachine(StateStore())
+    first, second = StateMachine(StateStore(SCHEMA)), StateMachine(StateStore(SCHEMA))
     kept: tuple[Snapshot, str] | None = None
     for index, data in enumerate(entries, start=1):
         result = first.apply(index, data)
@@ -439,11 +440,11 @@ def test_same_log_produces_the_same_state_despite_retries_and_restores(
         if index == half:
             kept = (first.store.snapshot(), first.store.checksum())
             chunks = list(first.snapshot()())
-            second = StateMachine(StateStore())
+            second = StateMachine(StateStore(SCHEMA))
             second.restore(chunks)
             assert second.checksum() == first.checksum()
     if kept is not None:
-        unchanged = StateStore()
+        unchanged = StateStore(SCHEMA)
         unchanged.replace(kept[0])
         assert unchanged.checksum() == kept[1]
     before = first.store.snapshot()
@@ -464,7 +465,7 @@ def test_serialization_preserves_job_sharing(
     for command in sequence:
         m.try_run(retarget(m, command))
     state = m.state
-    restored = persist.read(persist.write(state)).snapshot
+    restored = persist.read(persist.write(state), SCHEMA).snapshot
     assert restored.table_indexes == state.table_indexes
     for name, table in state.tables.items():
         assert list(values(restored.tables[name])) == list(values(table))

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import ReleaseWrite
+from nomadpy.feature_state.releases.commands import ReleaseWrite
+from nomadpy.feature_state.releases.releases import newest
 from nomadpy.runtime.errors import ConflictError
-from nomadpy.state.tables.releases import newest
 from tests.support.server.release_world import stack, web
 
 

@@ -5,6 +5,7 @@ import zlib
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -240,7 +241,7 @@ def test_a_server_that_applies_the_log_never_compresses(monkeypatch):
     m.run(commands.RunsDelete(run_ids=["run-3"]))
     apply_all(m, upkeep(m.state))
     monkeypatch.delattr(zlib, "compress")
-    follower = StateMachine(StateStore())
+    follower = StateMachine(StateStore(SCHEMA))
     for index, entry in enumerate(m.log, 1):
         follower.apply(index, entry)
     assert len(follower.store.snapshot().rows(schema.RUN_SEGMENTS))

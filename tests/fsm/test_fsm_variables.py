@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.commands import (
     Resealed,
@@ -283,7 +284,7 @@ def test_a_repeated_acquisition_returns_the_original_lock() -> None:
     first = v.m.run(command, request_id="same")
     retried = v.m.run(msgspec.structs.replace(command, lock_id="l2"), request_id="same")
     assert first == retried
-    restored = StateMachine(StateStore())
+    restored = StateMachine(StateStore(SCHEMA))
     restored.restore(v.m.machine.snapshot()())
     assert restored.checksum() == v.m.machine.checksum()
 

@@ -10,6 +10,7 @@ import pytest
 from nomadpy.agent.artifact.settings import ArtifactError, ArtifactSettings
 from nomadpy.agent.artifact.unpack import unpack
 from nomadpy.api_client.errors import CliError
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.stacks.exporting.archives import check_archive
 from nomadpy.state.persistence import archive as snapshot_archive
@@ -26,7 +27,7 @@ def unpack_artifact(path, **limits):
 
 def read_snapshot(path):
     with path.open("rb") as file:
-        snapshot_archive.read(file)
+        snapshot_archive.read(file, SCHEMA)
 
 
 def entry(name, kind=tarfile.REGTYPE, **attributes):

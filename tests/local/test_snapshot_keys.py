@@ -15,6 +15,7 @@ from nomadpy.api_client.settings import Settings
 from nomadpy.backups import recovery_file
 from nomadpy.backups.encryption import MAGIC, encrypt_for, new_key, read_keys, recipient_of
 from nomadpy.backups.keys import first_keys
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.local import snapshot_keys
 from nomadpy.local.snapshots import SnapshotSource, save_redacted_snapshot, save_snapshot
 from nomadpy.models.cluster.backups import RecoveryFile
@@ -54,7 +55,7 @@ class Cluster:
 
     def snapshot(self, recipient):
         file, meta = io.BytesIO(), archive.Meta(id="saved", index=0, term=1)
-        archive.write(file, meta, persist.write(StateStore().snapshot()))
+        archive.write(file, meta, persist.write(StateStore(SCHEMA).snapshot()))
         if not self.is_old:
             plain, file = file, io.BytesIO()
             encrypt_for([recipient, *map(recipient_of, self.keys[:1])], plain, file)

@@ -16,8 +16,8 @@ SIGNS = {
         r"|from nomadpy\.acl\.(missing_permission|permissions) import"
     ),
     "commits": (
-        r"propose\w*\(|\bcommit\(|\bf(data)?sync\(|\btx\.put\(|\bcommands\.[A-Z]|: Transaction\b"
-        r"|from nomadpy\.fsm\.commands\b"
+        r"propose\w*\(|\bcommit\(|\bf(data)?sync\(|\btx\.put\(|\bcommands\.[A-Z]|(: |\[)Transaction\b"
+        r"|from nomadpy\.(fsm|feature_state\.\w+)\.commands\b"
     ),
     "fences": (
         r"\b\w*(?<!de)fenc(e|ing)\w*\(|class \w*(Fence|Lease)|\.fence\b"
@@ -46,6 +46,12 @@ EXEMPT = {
 _IMPORT = re.compile(r"^\s*from ([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
 _UNUSABLE_TESTS = re.compile(r"tests/(architecture|bench|docs|drill|e2e|mutation)/")
 """These are slow, or need parts of the repository that the sandbox lacks."""
+_APPLIED = (
+    "nomadpy/fsm/",
+    "nomadpy/feature_state/",
+    "nomadpy/state/tables/",
+    "nomadpy/state/derive",
+)
 _ACCESS_TESTS = "tests/api/test_least_privilege.py"
 _IMPORT_SCORE, _DIRECTORY_SCORE = 12, 6
 """On the scale of `_word_weights`, where a word in the path of a single test file is worth about 7."""
@@ -76,7 +82,7 @@ def files_testing(module):
     """
     name = module_name(module)
     directory = Path("tests", module.removeprefix("nomadpy/")).parent
-    if module.startswith(("nomadpy/fsm/", "nomadpy/state/tables/", "nomadpy/state/derive")):
+    if module.startswith(_APPLIED):
         # The tables are tested through the commands that write them.
         directory = Path("tests/fsm")
     words, own_words = _words(module), _words(Path(module).name)

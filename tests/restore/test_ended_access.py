@@ -13,6 +13,7 @@ from nomadpy.backups.access_record import AccessRecord
 from nomadpy.backups.encryption import BackupKeys
 from nomadpy.backups.keys import first_keys, next_keys
 from nomadpy.backups.s3 import backup_name
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.access.acl import Token
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.backups import RecoveryFile, Storage
@@ -39,7 +40,7 @@ class Original:
     """A cluster with the tokens "admin", "ci" and "leaked". Its log index is also its time in seconds."""
 
     def __init__(self):
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.replace_ca()
         self.add("admin", type="management")
         self.add("ci", policies=["deploy", "read"])
@@ -194,7 +195,7 @@ def test_a_restore_applies_the_latest_evidence_in_the_bucket(s3, evidence, expec
         access_record.write(storage, recovery.cluster_id, keys, cluster.record())
     warnings, until_ns = [], saved.index * SECOND if evidence == "later snapshot" else 0
     _, data = plan_cluster(recovery, is_rehearsal=False, until_ns=until_ns, warn=warnings.append)
-    state = archive.state_of(archive.read(io.BytesIO(data)))
+    state = archive.state_of(archive.read(io.BytesIO(data), SCHEMA))
     assert tokens(state) == expected
     assert [token.type for token in state.acl_tokens() if token.accessor_id not in expected] == [
         "management"

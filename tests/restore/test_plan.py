@@ -14,6 +14,7 @@ from nomadpy.backups import recovery_file
 from nomadpy.backups.encryption import BackupKeys
 from nomadpy.backups.keys import first_keys, next_keys
 from nomadpy.backups.s3 import backup_name
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.backups import RecoveryFile, Storage
 from nomadpy.models.gotime import from_ns
@@ -37,7 +38,7 @@ ROTATED_KEYS = next_keys([FIRST_KEYS], SystemEntropy())
 @contextlib.contextmanager
 def bucket_with(snapshots, file_keys):
     """Yield a recovery file. snapshots: each one's second, its keys, and the length to truncate it to."""
-    store = StateStore()
+    store = StateStore(SCHEMA)
     with store.transaction(1) as tx:
         ca = RootKey(key_id="ca", ca_certificate_pem=create_ca(now_ns=time.time_ns())[0])
         tx.put(schema.NODE_AUTHORITY, schema.ONLY, ca)
@@ -115,7 +116,7 @@ def test_an_unfinished_rotation_restores_the_newest_snapshot_with_a_warning():
 @pytest.mark.parametrize("is_rehearsal", [False, True])
 def test_only_a_rehearsal_gets_another_ca(recovery, is_rehearsal):
     journal, snapshot = plan_cluster(recovery, is_rehearsal=is_rehearsal, until_ns=0, warn=print)
-    ca = archive.state_of(archive.read(io.BytesIO(snapshot))).node_authority()
+    ca = archive.state_of(archive.read(io.BytesIO(snapshot), SCHEMA)).node_authority()
     assert (ca.ca_certificate_pem.decode() != journal.original.ca_pem) == is_rehearsal
 
 

@@ -3,12 +3,13 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.frameworks.framework import ZERO, Size
 from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.offers.drf import Claimant, Room, Usage, dominant_share, fill
 from nomadpy.state.engine.store import StateStore
 
-EMPTY = StateStore().snapshot()
+EMPTY = StateStore(SCHEMA).snapshot()
 
 
 def sizes(minimum: int, maximum: int) -> st.SearchStrategy[Size]:

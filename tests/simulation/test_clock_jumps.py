@@ -22,7 +22,7 @@ def test_the_cluster_recovers_once_its_clocks_are_right(seed):
 @pytest.mark.parametrize(
     ("target", "broken", "violation"),
     [
-        ("server.kernel.leader.clock_watch.RULES", {}, "the schedule has stopped"),
+        ("feature_state.registry.SCHEMA.time_rules", {}, "the schedule has stopped"),
         ("runtime.event_loop.clock_jumps.TRUSTED_AFTER_S", 0, "a preview was deleted"),
     ],
 )

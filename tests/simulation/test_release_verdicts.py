@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from nomadpy.feature_state.releases.release_trials import JobTrial
 from nomadpy.server.applications.releases import baseline, crashes
-from nomadpy.state.tables.release_trials import JobTrial
 from tests.support import selection
 from tests.support.server.release_cases import CASES, OUTAGE_S, Case, check
 from tests.support.server.release_site import application, config_of, site

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from nomadpy.agent.drivers.base import DriverError
+from nomadpy.feature_state.releases.releases import newest
 from nomadpy.models.calls import JobWrite
 from nomadpy.models.nodes.node import DriverInfo
 from nomadpy.rpc.methods import jobs, releases
@@ -15,7 +16,6 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.simulator.real_agents.host import RealClient
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
-from nomadpy.state.tables.releases import newest
 from tests.support.selection import seeds
 from tests.support.server.release_world import submission
 from tests.support.server.server_world import body, job, rolling, running

@@ -10,7 +10,6 @@ from nomadpy.rpc.methods import operator
 from nomadpy.server.cluster.peers.state_check import Verdict
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.cluster import SimCluster, SimServer
-from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import NODES
 from tests.support.simulation.waiting import until
 
@@ -34,7 +33,7 @@ def corrupt(server: SimServer) -> str:
     writer = state.tables[NODES.name].writer()
     writer.put(node.id, msgspec.structs.replace(node, name="another"))
     tables = {**state.tables, NODES.name: writer.commit()}
-    store._current = Snapshot(state.index, tables, state.table_indexes)
+    store._current = state.with_tables(tables)
     return node.id
 
 

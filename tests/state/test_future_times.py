@@ -4,6 +4,7 @@ import msgspec
 import pytest
 from msgspec import inspect
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
@@ -11,7 +12,6 @@ from nomadpy.models.gotime import from_ns, to_ns
 from nomadpy.runtime.units import SECOND
 from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
-from nomadpy.state.tables.future_times import RULES
 
 HOUR = 3600 * SECOND
 NOW = 500_000 * HOUR
@@ -50,9 +50,9 @@ def sample(kind, time_ns, name=""):
     return from_ns(at_ns) if name in TEXT_TIMES else None
 
 
-@pytest.mark.parametrize("table", RULES, ids=lambda table: table.name)
+@pytest.mark.parametrize("table", SCHEMA.time_rules, ids=lambda table: table.name)
 def test_a_rule_changes_only_a_row_from_the_future_and_only_once(table):
-    rule, kind = RULES[table], inspect.type_info(table.row_type)
+    rule, kind = SCHEMA.time_rules[table], inspect.type_info(table.row_type)
     past = sample(kind, NOW - HOUR)
     assert rule(past, NOW) is past
     future = sample(kind, AHEAD)
@@ -76,7 +76,7 @@ def test_a_rule_changes_only_a_row_from_the_future_and_only_once(table):
     ],
 )
 def test_a_deadline_keeps_its_length(table, path):
-    value = RULES[table](sample(inspect.type_info(table.row_type), AHEAD), NOW)
+    value = SCHEMA.time_rules[table](sample(inspect.type_info(table.row_type), AHEAD), NOW)
     for part in path.split("."):
         value = value[part] if isinstance(value, dict) else getattr(value, part)
     assert (to_ns(value) if isinstance(value, str) else value) == NOW + HOUR
@@ -85,7 +85,10 @@ def test_a_deadline_keeps_its_length(table, path):
 def test_a_token_without_an_expiry_gets_none():
     token = sample(inspect.type_info(schema.ACL_TOKENS.row_type), AHEAD)
     assert (
-        RULES[schema.ACL_TOKENS](msgspec.structs.replace(token, expires_ns=0), NOW).expires_ns == 0
+        SCHEMA.time_rules[schema.ACL_TOKENS](
+            msgspec.structs.replace(token, expires_ns=0), NOW
+        ).expires_ns
+        == 0
     )
 
 
@@ -93,9 +96,9 @@ def test_a_token_without_an_expiry_gets_none():
 def test_retries_are_recognized_after_an_entry_from_the_future_since_format_14(
     log_format, applied_at
 ):
-    machine = StateMachine(StateStore())
+    machine = StateMachine(StateStore(SCHEMA))
     command = commands.ClusterMetadataSet(cluster_id="c", log_format=log_format)
     for index, (request_id, now_ns) in enumerate([("", AHEAD), ("a", NOW), ("a", NOW)], 1):
         entry = commands.Entry(request_id=request_id, now_ns=now_ns, command=command)
-        result = machine.apply(index, EntryCodec().encode(entry))
+        result = machine.apply(index, EntryCodec(SCHEMA).encode(entry))
     assert result.index == applied_at

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.calls import Read, Write
 from nomadpy.rpc.methods import operator
 from nomadpy.state.persistence import persist
@@ -26,4 +27,4 @@ async def test_a_snapshot_names_no_newer_table_even_after_a_restore(held, tables
     chunks = list(persist.write(state))
     _section, _version, header = msgspec.msgpack.decode(chunks[0][4:])
     assert set(header["table_indexes"]) == tables
-    assert checksum(persist.read(chunks).snapshot) == checksum(state)
+    assert checksum(persist.read(chunks, SCHEMA).snapshot) == checksum(state)

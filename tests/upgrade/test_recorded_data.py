@@ -13,6 +13,7 @@ import pytest
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.allocations.written_file import decode_saved, saved_path
 from nomadpy.pki.keyring import Keyring
@@ -266,7 +267,7 @@ def test_every_tables_rows_load_from_a_snapshot_and_from_the_log(stored):
     full = stored / "full"
     recorded = json.loads((full / "rows.json").read_text())
     assert all(recorded["tables"].values())
-    snapshot = persist.read([(full / "state.bin").read_bytes()]).snapshot
+    snapshot = persist.read([(full / "state.bin").read_bytes()], SCHEMA).snapshot
     assert not changed_fields(recorded, json.loads(dump_rows(snapshot)))
 
     options = {"dump": str(recorded["index"]), "settings": transient_rows.CONFIGURATION}

@@ -30,6 +30,7 @@ from nomadpy.faults.history import History
 from nomadpy.faults.task_processes import live_tasks
 from nomadpy.faults.workloads.base import Outcome, Reads, Request
 from nomadpy.faults.workloads.client import Answer, NodeClient, NotDoneError, OutcomeUnknownError
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import Entropy
@@ -311,7 +312,7 @@ class Soak(Leaks):
         ).raw
         plain = io.BytesIO()
         BackupKeys(Path("the soak test"), key).decrypt(io.BytesIO(saved), plain)
-        contents = archive.read(io.BytesIO(plain.getvalue()))
+        contents = archive.read(io.BytesIO(plain.getvalue()), SCHEMA)
         contents.state.close()
         return contents.counts
 

@@ -1,4 +1,4 @@
-"""The replicated commands, and the log entry that carries them.
+"""The core's commands, and the log entry that carries any command. A feature's commands are in its state module.
 
 Entries and commands are MessagePack maps, and a command has an integer tag under "type". A field with a default can therefore
 be added without breaking older entries. Never change or reuse a tag. Each command has an encoded sample in tests/fsm/cases that
@@ -14,6 +14,7 @@ import msgspec
 
 from nomadpy.fsm.commands.access import *
 from nomadpy.fsm.commands.alerts import *
+from nomadpy.fsm.commands.base import Command as Command
 from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
 from nomadpy.fsm.commands.csi import *
@@ -24,7 +25,6 @@ from nomadpy.fsm.commands.jobs import *
 from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
 from nomadpy.fsm.commands.overlay import *
-from nomadpy.fsm.commands.releases import *
 from nomadpy.fsm.commands.run_files import *
 from nomadpy.fsm.commands.runs import *
 from nomadpy.fsm.commands.scheduling import *
@@ -33,156 +33,14 @@ from nomadpy.fsm.commands.variables import *
 from nomadpy.fsm.commands.volume_operations import *
 from nomadpy.fsm.commands.web_certificates import *
 
-Command = (
-    JobRegister
-    | JobDeregister
-    | JobStability
-    | JobTag
-    | JobScale
-    | NodeRegister
-    | NodeStatus
-    | NodeDrain
-    | NodeEligibility
-    | NodeDeregister
-    | EvalUpsert
-    | EvalDelete
-    | AllocClientUpdate
-    | AllocTransition
-    | PlanResults
-    | DeploymentUpdate
-    | DeploymentAllocHealth
-    | NodePoolUpsert
-    | NodePoolDelete
-    | SchedulerConfigSet
-    | AutopilotConfigSet
-    | RootKeyUpsert
-    | RootKeyDelete
-    | ClusterMetadataSet
-    | DeploymentDelete
-    | JobBatchPurge
-    | ReconcileSummaries
-    | Noop
-    | DeploymentPromote
-    | VariableSet
-    | VariableDelete
-    | VariableLock
-    | VariableUnlock
-    | VariableReseal
-    | RestorePart
-    | Restore
-    | Checkpoint
-    | LogFormatSet
-    | HostVolumeUpsert
-    | HostVolumeDelete
-    | VolumeClaimDelete
-    | PackedPlans
-    | ACLBootstrap
-    | ACLPolicyUpsert
-    | ACLPolicyDelete
-    | ACLTokenUpsert
-    | ACLTokenDelete
-    | ACLRoleUpsert
-    | ACLRoleDelete
-    | OneTimeTokenUpsert
-    | OneTimeTokenDelete
-    | ACLAuthMethodUpsert
-    | ACLAuthMethodDelete
-    | ACLBindingRuleUpsert
-    | ACLBindingRuleDelete
-    | NamespaceUpsert
-    | NamespaceDelete
-    | QuotaUpsert
-    | QuotaDelete
-    | PeriodicSkip
-    | ServiceReport
-    | ServiceDelete
-    | NodeAuthoritySet
-    | JoinTokenUpsert
-    | JoinTokenDelete
-    | JoinTokenUse
-    | FrameworkUpsert
-    | FrameworkDelete
-    | FrameworkRoleUpsert
-    | FrameworkRoleDelete
-    | FrameworkKill
-    | FrameworkAcknowledge
-    | ExecutorLaunch
-    | ExecutorReport
-    | JobPolicyUpsert
-    | JobPolicyDelete
-    | RegionServersSet
-    | Replicate
-    | RecommendationUpsert
-    | RecommendationDelete
-    | UsageRecord
-    | PoolScalingSet
-    | AgentCertificatesUpsert
-    | AgentCertificatesDelete
-    | CertificatesRevoke
-    | CARotationStart
-    | CARotationStep
-    | JobHealthUpdate
-    | HealthNotificationsDelivered
-    | KVApply
-    | KVReseal
-    | SessionCreate
-    | SessionInvalidate
-    | LockDelayEnd
-    | CatalogRegister
-    | CatalogDeregister
-    | CatalogCheckUpdate
-    | ClusterNetworkSet
-    | SubnetClaim
-    | SubnetRelease
-    | WebCertificatesWrite
-    | AllocAddressBind
-    | CSIVolumeSet
-    | CSIVolumeDelete
-    | CSIAttachmentSet
-    | HostVolumeOperationSet
-    | ImagePush
-    | ImageUpdate
-    | ImageDelete
-    | LeaseSet
-    | ClusterSettingsWrite
-    | NodeSuspicion
-    | AlertsUpdate
-    | AlertNoticesUpdate
-    | AlertDelivery
-    | AlertChannelSet
-    | AlertSilenceSet
-    | HostVolumeOperationsSet
-    | VolumeReplicationSet
-    | VolumeReplicasWrite
-    | BackupRecordsUpdate
-    | ServiceFaultSet
-    | ClockRewind
-    | RunStart
-    | RunCancel
-    | RunsDelete
-    | RunNoticesSent
-    | RunBlobsStore
-    | RunBlobsMove
-    | RunBlobsDelete
-    | ReleaseWrite
-    | ReleasesDelete
-    | RunsCancel
-    | WarmRunStart
-    | WorkersReport
-    | WarmQueueAdvance
-    | RunsArchive
-    | RunSegmentCompact
-    | RunSegmentsDelete
-)
 
-
-class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class Entry[C: Command = Command](msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A log entry. `now_ns` is the Unix time when it was proposed.
 
     An entry that repeats a nonempty `request_id` returns the first entry's result and changes nothing.
     """
 
-    command: Command
+    command: C
     request_id: str = ""
     now_ns: int = 0
 

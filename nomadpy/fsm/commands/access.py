@@ -1,7 +1,6 @@
 """Commands for ACLs, namespaces, quotas and admission policies."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token
 from nomadpy.models.access.auth_method import AuthMethod, BindingRule
 from nomadpy.models.access.job_policy import SentinelPolicy
@@ -9,118 +8,118 @@ from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.quotas.quota import QuotaSpec
 
 
-class ACLBootstrap(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=43):
+class ACLBootstrap(Command, frozen=True, kw_only=True, omit_defaults=True, tag=43):
     """Store the first management token. Rejected after the first time, unless `reset` is the index of that bootstrap."""
 
     token: Token
     reset: int = 0
 
 
-class ACLPolicyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=44):
+class ACLPolicyUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=44):
     """Create or update ACL policies."""
 
     policies: list[Policy]
 
 
-class ACLPolicyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=45):
+class ACLPolicyDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=45):
     """Delete ACL policies, ignoring missing ones."""
 
     names: list[str]
 
 
-class ACLTokenUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=46):
+class ACLTokenUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=46):
     """Create or update tokens. One with a create_index must exist, and keeps its secret, times and locality."""
 
     tokens: list[Token]
 
 
-class ACLTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=47):
+class ACLTokenDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=47):
     """Atomically delete tokens by accessor ID. With `only_expired`, unexpired tokens are kept."""
 
     accessor_ids: list[str]
     only_expired: bool = False
 
 
-class ACLRoleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=48):
+class ACLRoleUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=48):
     """Create or update roles. Names must be unique, and their policies must exist."""
 
     roles: list[Role]
 
 
-class ACLRoleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=49):
+class ACLRoleDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=49):
     """Atomically delete roles by ID. Tokens lose those roles."""
 
     ids: list[str]
 
 
-class OneTimeTokenUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=50):
+class OneTimeTokenUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=50):
     """Store a one-time token, replacing any other for the same accessor."""
 
     token: OneTimeToken
 
 
-class OneTimeTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=51):
+class OneTimeTokenDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=51):
     """Redeem a one-time token by its secret, or delete all expired ones if it is "". Value: the redeemed token's accessor ID."""
 
     secret_id: str = ""
 
 
-class ACLAuthMethodUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=52):
+class ACLAuthMethodUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=52):
     """Create or update auth methods. At most one can be the default."""
 
     methods: list[AuthMethod]
 
 
-class ACLAuthMethodDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=53):
+class ACLAuthMethodDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=53):
     """Atomically delete auth methods by name. Their binding rules are kept."""
 
     names: list[str]
 
 
-class ACLBindingRuleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=54):
+class ACLBindingRuleUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=54):
     """Create or update binding rules. Their auth method must exist."""
 
     rules: list[BindingRule]
 
 
-class ACLBindingRuleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=55):
+class ACLBindingRuleDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=55):
     """Atomically delete binding rules by ID."""
 
     ids: list[str]
 
 
-class NamespaceUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=56):
+class NamespaceUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=56):
     """Create or update namespaces."""
 
     namespaces: list[Namespace]
 
 
-class NamespaceDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=57):
+class NamespaceDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=57):
     """Atomically delete empty namespaces. `region` appears in the error if one is not empty."""
 
     names: list[str]
     region: str = "global"
 
 
-class QuotaUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=58):
+class QuotaUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=58):
     """Create or update quotas."""
 
     quotas: list[QuotaSpec]
 
 
-class QuotaDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=59):
+class QuotaDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=59):
     """Atomically delete quotas that no namespace uses."""
 
     names: list[str]
 
 
-class JobPolicyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=75):
+class JobPolicyUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=75):
     """Create or update an admission policy."""
 
     policy: SentinelPolicy
 
 
-class JobPolicyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=76):
+class JobPolicyDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=76):
     """Delete an admission policy."""
 
     name: str

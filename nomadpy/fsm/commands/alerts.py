@@ -1,7 +1,6 @@
 """Commands for alerts, their channels and silences."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.cluster.alerts import (
     Alert,
@@ -13,19 +12,19 @@ from nomadpy.models.cluster.alerts import (
 )
 
 
-class AlertsUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=114):
+class AlertsUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=114):
     """Store alerts by ID. None resolves one."""
 
     changes: list[tuple[str, Alert | None]]
 
 
-class AlertNoticesUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=115):
+class AlertNoticesUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=115):
     """Queue messages. None drops one."""
 
     changes: list[tuple[NoticeKey, Notice | None]]
 
 
-class AlertDelivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=116):
+class AlertDelivery(Command, frozen=True, kw_only=True, omit_defaults=True, tag=116):
     """Record the revision of each incident that a channel accepted, or why it failed."""
 
     channel: ScopedName
@@ -33,7 +32,7 @@ class AlertDelivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     error: str = ""
 
 
-class AlertChannelSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=117):
+class AlertChannelSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=117):
     """Store or delete a channel. With `replaces`, nothing happens unless that is still its encrypted URL."""
 
     key: ScopedName
@@ -41,7 +40,7 @@ class AlertChannelSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     replaces: Sealed | None = None
 
 
-class AlertSilenceSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=118):
+class AlertSilenceSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=118):
     """Store or delete a silence. Expired silences are deleted too."""
 
     key: ScopedName

@@ -1,18 +1,17 @@
 """Commands for external services, nodes and checks. `permitted` lists the service names that the caller was authorized for."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.consul.catalog import CheckStatus, Registration, Removal
 
 
-class CatalogRegister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=95):
+class CatalogRegister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=95):
     """Add or update an external node, a service and checks."""
 
     change: Registration
     permitted: list[str]
 
 
-class CatalogDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=96):
+class CatalogDeregister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=96):
     """Remove an external node, service or check.
 
     With `if_critical`, a service is removed only if its check with that ID is still critical.
@@ -23,7 +22,7 @@ class CatalogDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     if_critical: str = ""
 
 
-class CatalogCheckUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=97):
+class CatalogCheckUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=97):
     """Set the status of a check. `permitted` is None when the leader expires it, or its node reports a result."""
 
     namespace: str

@@ -1,7 +1,6 @@
 """Commands for the cluster as a whole: settings, regions, restores and the log format."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.cluster.backups import BackupRecord, ItemKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
@@ -9,32 +8,32 @@ from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.faults import StoredFault
 
 
-class SchedulerConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=20):
+class SchedulerConfigSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=20):
     """Set the scheduler configuration if `cas` matches its ModifyIndex. Value: whether it was set."""
 
     config: SchedulerConfiguration
     cas: int | None = None
 
 
-class AutopilotConfigSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=21):
+class AutopilotConfigSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=21):
     """Set the Autopilot configuration if `cas` matches its ModifyIndex. Value: whether it was set."""
 
     config: AutopilotConfiguration
     cas: int | None = None
 
 
-class ClusterMetadataSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=24):
+class ClusterMetadataSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=24):
     """Set the cluster ID and initial log format, unless they are already set. Value: the cluster ID."""
 
     cluster_id: str
     log_format: int = 1
 
 
-class Noop(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=28):
+class Noop(Command, frozen=True, kw_only=True, omit_defaults=True, tag=28):
     """A barrier in the log that changes nothing."""
 
 
-class RestorePart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=35):
+class RestorePart(Command, frozen=True, kw_only=True, omit_defaults=True, tag=35):
     """Stage a chunk of a snapshot. Chunk 0 starts a new restore and discards any staged chunks."""
 
     restore_id: str
@@ -42,7 +41,7 @@ class RestorePart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     data: bytes
 
 
-class Restore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=36):
+class Restore(Command, frozen=True, kw_only=True, omit_defaults=True, tag=36):
     """Replace the state with the staged snapshot.
 
     Nothing changes unless there are `parts` chunks with the digest `sha256`, and the snapshot's index is below this entry's,
@@ -54,11 +53,11 @@ class Restore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
     sha256: str
 
 
-class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=37):
+class Checkpoint(Command, frozen=True, kw_only=True, omit_defaults=True, tag=37):
     """Make every server compute its state checksums at this index, so that they can be compared."""
 
 
-class LogFormatSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=38):
+class LogFormatSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=38):
     """Raise the log format to `version` (formats.py). Rejected unless it is higher than the current one.
 
     This command's encoding must never change, so that a server that cannot read the new format stops here.
@@ -67,14 +66,14 @@ class LogFormatSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     version: int
 
 
-class RegionServersSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=77):
+class RegionServersSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=77):
     """Replace the servers of another region."""
 
     region: str
     servers: list[RegionServer]
 
 
-class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=78):
+class Replicate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=78):
     """Update the replicated copies of the authoritative region's rows. `source` is its cluster ID."""
 
     source: str
@@ -82,7 +81,7 @@ class Replicate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
     dropped: list[RowKey] = []
 
 
-class ClusterSettingsWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=112):
+class ClusterSettingsWrite(Command, frozen=True, kw_only=True, omit_defaults=True, tag=112):
     """Delete and store cluster-wide settings, unless they have changed since the index `cas`."""
 
     rows: list[StoredSetting] = []
@@ -90,19 +89,19 @@ class ClusterSettingsWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     cas: int = 0
 
 
-class BackupRecordsUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=122):
+class BackupRecordsUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=122):
     """Store the results of backups and test restores. None deletes a record."""
 
     changes: list[tuple[ItemKey, BackupRecord | None]]
 
 
-class ServiceFaultSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=123):
+class ServiceFaultSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=123):
     """Add or update a fault on a service. Adding one deletes the namespace's old faults."""
 
     row: StoredFault
 
 
-class ClockRewind(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=128):
+class ClockRewind(Command, frozen=True, kw_only=True, omit_defaults=True, tag=128):
     """Move the times in these tables that are later than this entry's back to it."""
 
     tables: list[str]

@@ -1,19 +1,18 @@
 """Commands for CSI volumes. `cas` is the modify index of the row that the proposer saw, or 0 for none."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.csi.attachment import Attachment
 from nomadpy.models.csi.volume import StoredVolume
 
 
-class CSIVolumeSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=103):
+class CSIVolumeSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=103):
     """Store a volume."""
 
     volume: StoredVolume
     cas: int = 0
 
 
-class CSIVolumeDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=104):
+class CSIVolumeDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=104):
     """Remove a volume. `force` also drops the attachments whose allocations have finished."""
 
     namespace: str
@@ -21,7 +20,7 @@ class CSIVolumeDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     force: bool = False
 
 
-class CSIAttachmentSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=105):
+class CSIAttachmentSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=105):
     """Store an attachment's next state. One that is waiting and has no claims is removed."""
 
     attachment: Attachment

@@ -1,50 +1,49 @@
 """Commands for frameworks and their tasks."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.frameworks.framework import Framework, FrameworkKey, FrameworkRole, TaskStatus
 
 
-class FrameworkUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=67):
+class FrameworkUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=67):
     """Register a framework, or replace its settings."""
 
     framework: Framework
 
 
-class FrameworkDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=68):
+class FrameworkDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=68):
     """Remove a framework and stop its tasks. reason: shown on their allocations."""
 
     key: FrameworkKey
     reason: str
 
 
-class FrameworkRoleUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=69):
+class FrameworkRoleUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=69):
     """Create or update a framework role."""
 
     role: FrameworkRole
 
 
-class FrameworkRoleDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=70):
+class FrameworkRoleDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=70):
     """Remove a role."""
 
     name: str
 
 
-class FrameworkKill(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=71):
+class FrameworkKill(Command, frozen=True, kw_only=True, omit_defaults=True, tag=71):
     """Stop a framework's task."""
 
     key: FrameworkKey
     task_id: str
 
 
-class FrameworkAcknowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=72):
+class FrameworkAcknowledge(Command, frozen=True, kw_only=True, omit_defaults=True, tag=72):
     """Discard acknowledged updates. `sequences` maps each task ID to its newest acknowledged update."""
 
     key: FrameworkKey
     sequences: dict[str, int]
 
 
-class ExecutorLaunch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=73):
+class ExecutorLaunch(Command, frozen=True, kw_only=True, omit_defaults=True, tag=73):
     """Send tasks to an executor. `tasks` maps their IDs to their data."""
 
     key: FrameworkKey
@@ -52,7 +51,7 @@ class ExecutorLaunch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     tasks: dict[str, str]
 
 
-class ExecutorReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=74):
+class ExecutorReport(Command, frozen=True, kw_only=True, omit_defaults=True, tag=74):
     """Record an executor's status update for one of its tasks."""
 
     key: FrameworkKey

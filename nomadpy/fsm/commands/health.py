@@ -1,11 +1,10 @@
 """Commands for job health and its webhook."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.jobs.health import HealthChange
 
 
-class JobHealthUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=88):
+class JobHealthUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=88):
     """Store health records and queue their webhook events, keeping at most `max_backlog` in the queue."""
 
     changes: list[HealthChange]
@@ -13,9 +12,7 @@ class JobHealthUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     max_backlog: int = 0
 
 
-class HealthNotificationsDelivered(
-    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=89
-):
+class HealthNotificationsDelivered(Command, frozen=True, kw_only=True, omit_defaults=True, tag=89):
     """Remove the webhook events up to and including the sequence number `through`."""
 
     through: int

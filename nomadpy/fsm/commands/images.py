@@ -1,18 +1,17 @@
 """Commands for cluster images. They carry metadata only."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.images import Image, ImageKey
 
 
-class ImagePush(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=107):
+class ImagePush(Command, frozen=True, kw_only=True, omit_defaults=True, tag=107):
     """Start or resume an upload to `image.upload_node`, within the namespace's limits."""
 
     image: Image
     limit_bytes: int
 
 
-class ImageUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=108):
+class ImageUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=108):
     """Record which nodes have a copy, since when the image is unused, or its backup. Ignored if the image was deleted."""
 
     key: ImageKey
@@ -24,7 +23,7 @@ class ImageUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     platform: str = ""
 
 
-class ImageDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=109):
+class ImageDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=109):
     """Delete an image that no job version refers to, unless it has changed since `modify_index`."""
 
     key: ImageKey

@@ -1,14 +1,13 @@
 """Commands for jobs, their deployments and their resource recommendations."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.jobs.job import Job, JobSubmission
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
-class JobRegister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=1):
+class JobRegister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=1):
     """Store a job. `enforce_index` is the required JobModifyIndex, or 0 if the job must not exist.
 
     Value: {"job_modify_index": int, "version": int}.
@@ -20,7 +19,7 @@ class JobRegister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     enforce_index: int | None = None
 
 
-class JobDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=2):
+class JobDeregister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=2):
     """Stop or purge a job. Value: as JobRegister."""
 
     namespace: str
@@ -29,7 +28,7 @@ class JobDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     evaluation: Evaluation | None = None
 
 
-class JobStability(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=3):
+class JobStability(Command, frozen=True, kw_only=True, omit_defaults=True, tag=3):
     """Set a job version's stability."""
 
     namespace: str
@@ -38,7 +37,7 @@ class JobStability(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     stable: bool
 
 
-class JobTag(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=4):
+class JobTag(Command, frozen=True, kw_only=True, omit_defaults=True, tag=4):
     """Tag a job version (the newest if None), or remove the tag with `unset`.
 
     Value: {"name", "description", "tagged_time"}, or None for `unset`.
@@ -52,7 +51,7 @@ class JobTag(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     unset: bool = False
 
 
-class JobScale(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=5):
+class JobScale(Command, frozen=True, kw_only=True, omit_defaults=True, tag=5):
     """Record a scaling event; `job` is the scaled job, None when nothing was scaled. Value: as JobRegister."""
 
     namespace: str
@@ -64,7 +63,7 @@ class JobScale(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     enforce_index: int | None = None
 
 
-class DeploymentUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=16):
+class DeploymentUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=16):
     """Update a deployment's status. If `job` is set, also register it as a rollback."""
 
     deployment_id: str
@@ -74,7 +73,7 @@ class DeploymentUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     job: Job | None = None
 
 
-class DeploymentAllocHealth(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=17):
+class DeploymentAllocHealth(Command, frozen=True, kw_only=True, omit_defaults=True, tag=17):
     """Set allocation health. A `status` of None leaves the deployment's status unchanged."""
 
     deployment_id: str
@@ -86,24 +85,24 @@ class DeploymentAllocHealth(msgspec.Struct, frozen=True, kw_only=True, omit_defa
     job: Job | None = None
 
 
-class DeploymentDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=25):
+class DeploymentDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=25):
     """Remove collected deployments."""
 
     ids: list[str]
 
 
-class JobBatchPurge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=26):
+class JobBatchPurge(Command, frozen=True, kw_only=True, omit_defaults=True, tag=26):
     """Purge jobs, given as (namespace, ID). With `only_dead`, jobs that have been registered again are kept."""
 
     jobs: list[tuple[str, str]]
     only_dead: bool = False
 
 
-class ReconcileSummaries(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=27):
+class ReconcileSummaries(Command, frozen=True, kw_only=True, omit_defaults=True, tag=27):
     """Rebuild every job summary."""
 
 
-class DeploymentPromote(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=29):
+class DeploymentPromote(Command, frozen=True, kw_only=True, omit_defaults=True, tag=29):
     """Promote the canaries of the listed groups, or of all groups if None."""
 
     deployment_id: str
@@ -111,7 +110,7 @@ class DeploymentPromote(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     evaluation: Evaluation | None = None
 
 
-class PeriodicSkip(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=60):
+class PeriodicSkip(Command, frozen=True, kw_only=True, omit_defaults=True, tag=60):
     """Record that a periodic launch (Unix nanoseconds) was skipped, so that a new leader does not run it."""
 
     namespace: str
@@ -119,19 +118,19 @@ class PeriodicSkip(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     launch_ns: int
 
 
-class RecommendationUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=79):
+class RecommendationUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=79):
     """Create or update the recommendation for one resource of a task."""
 
     recommendation: Recommendation
 
 
-class RecommendationDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=80):
+class RecommendationDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=80):
     """Dismiss recommendations."""
 
     ids: list[str]
 
 
-class UsageRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=81):
+class UsageRecord(Command, frozen=True, kw_only=True, omit_defaults=True, tag=81):
     """Store the leader's task usage measurements."""
 
     usages: list[Usage]

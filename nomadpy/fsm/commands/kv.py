@@ -1,13 +1,12 @@
 """Commands for the KV store and sessions."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.fsm.commands.variables import Resealed
 from nomadpy.models.consul.kv import SealedOperation
 from nomadpy.models.consul.sessions import Session
 
 
-class KVApply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=90):
+class KVApply(Command, frozen=True, kw_only=True, omit_defaults=True, tag=90):
     """Apply KV operations atomically.
 
     A `transaction` reports the errors of all operations, and its value is the entries that they
@@ -19,25 +18,25 @@ class KVApply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
     transaction: bool = False
 
 
-class KVReseal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=91):
+class KVReseal(Command, frozen=True, kw_only=True, omit_defaults=True, tag=91):
     """Replace the ciphertext of KV entries without changing their indexes."""
 
     entries: list[Resealed]
 
 
-class SessionCreate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=92):
+class SessionCreate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=92):
     """Store a new session. Value: its ID."""
 
     session: Session
 
 
-class SessionInvalidate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=93):
+class SessionInvalidate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=93):
     """End the sessions with these namespaces and IDs, and release or delete the keys that they hold."""
 
     sessions: list[tuple[str, str]]
 
 
-class LockDelayEnd(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=94):
+class LockDelayEnd(Command, frozen=True, kw_only=True, omit_defaults=True, tag=94):
     """End lock delays, each identified by its namespace, key and the index at which it began."""
 
     delays: list[tuple[str, str, int]]

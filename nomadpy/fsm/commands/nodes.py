@@ -1,7 +1,6 @@
 """Commands for nodes, node pools, host volumes and services."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -9,13 +8,13 @@ from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent, NodePool
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
-class NodeRegister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=6):
+class NodeRegister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=6):
     """Register or update a node. The first registration binds its secret ID."""
 
     node: Node
 
 
-class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=7):
+class NodeStatus(Command, frozen=True, kw_only=True, omit_defaults=True, tag=7):
     """Set a node's status to initializing, ready, down or disconnected."""
 
     node_id: str
@@ -24,7 +23,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     evaluations: list[Evaluation] = []
 
 
-class NodeDrain(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=8):
+class NodeDrain(Command, frozen=True, kw_only=True, omit_defaults=True, tag=8):
     """Start a drain, or end it if `drain` is None. `last_drain_status` is draining, complete or canceled."""
 
     node_id: str
@@ -37,7 +36,7 @@ class NodeDrain(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
     accessor_id: str = ""
 
 
-class NodeEligibility(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=9):
+class NodeEligibility(Command, frozen=True, kw_only=True, omit_defaults=True, tag=9):
     """Mark a node eligible or ineligible."""
 
     node_id: str
@@ -46,46 +45,46 @@ class NodeEligibility(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     evaluations: list[Evaluation] = []
 
 
-class NodeDeregister(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=10):
+class NodeDeregister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=10):
     """Remove nodes."""
 
     node_ids: list[str]
     evaluations: list[Evaluation] = []
 
 
-class NodePoolUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=18):
+class NodePoolUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=18):
     """Create or update node pools."""
 
     pools: list[NodePool]
 
 
-class NodePoolDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=19):
+class NodePoolDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=19):
     """Delete node pools atomically. `region` appears in the error if one is in use."""
 
     names: list[str]
     region: str = "global"
 
 
-class HostVolumeUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=39):
+class HostVolumeUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=39):
     """Create or update host volumes. One with a CreateIndex must already exist. Value: their IDs."""
 
     volumes: list[HostVolume]
 
 
-class HostVolumeDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=40):
+class HostVolumeDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=40):
     """Atomically delete unused host volumes and their claims."""
 
     namespace: str
     ids: list[str]
 
 
-class VolumeClaimDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=41):
+class VolumeClaimDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=41):
     """Delete a group's claim on a sticky volume, so that it can be placed anywhere."""
 
     claim_id: str
 
 
-class ServiceReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=61):
+class ServiceReport(Command, frozen=True, kw_only=True, omit_defaults=True, tag=61):
     """Replace the service registrations of some of a node's allocations, or of all of them with `whole`.
 
     Terminal allocations get no registrations.
@@ -96,14 +95,14 @@ class ServiceReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     whole: bool = False
 
 
-class ServiceDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=62):
+class ServiceDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=62):
     """Delete a service registration."""
 
     namespace: str
     id: str
 
 
-class PoolScalingSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=82):
+class PoolScalingSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=82):
     """Record a step in a pool's scaling, with its node change. `node_indexes` are the modify indexes that it depends on."""
 
     scaling: PoolScaling
@@ -112,7 +111,7 @@ class PoolScalingSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     purge: str = ""
 
 
-class NodeSuspicion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=113):
+class NodeSuspicion(Command, frozen=True, kw_only=True, omit_defaults=True, tag=113):
     """Mark nodes as suspect, or as responding again, by node ID."""
 
     suspect: dict[str, bool]

@@ -1,11 +1,10 @@
 """Commands for the blobs of run files. They carry metadata only."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.images import Blob
 
 
-class RunBlobsStore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=136):
+class RunBlobsStore(Command, frozen=True, kw_only=True, omit_defaults=True, tag=136):
     """Record blobs that `nodes` have, within the namespace's quota. alloc_id: the allocation that wrote them, or "".
 
     owner: the job whose share of the quota they count toward, or "" before log format 15.
@@ -20,7 +19,7 @@ class RunBlobsStore(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     owner: str = ""
 
 
-class RunBlobsMove(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=137):
+class RunBlobsMove(Command, frozen=True, kw_only=True, omit_defaults=True, tag=137):
     """Replace the nodes that keep these blobs."""
 
     namespace: str
@@ -28,7 +27,7 @@ class RunBlobsMove(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     nodes: list[str]
 
 
-class RunBlobsDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=138):
+class RunBlobsDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=138):
     """Delete blobs by namespace and digest, unless they were stored again after `unused_index`."""
 
     keys: list[tuple[str, str]]

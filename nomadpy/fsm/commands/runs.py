@@ -1,7 +1,6 @@
 """Commands for runs. Results need no command, because the entry that ends a run also records its result."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import RunRequest, WarmRun
 from nomadpy.models.jobs.run_files import RunFile
@@ -9,7 +8,7 @@ from nomadpy.models.jobs.workers import WorkerUpdate
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
-class RunStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=130):
+class RunStart(Command, frozen=True, kw_only=True, omit_defaults=True, tag=130):
     """Register a child job and its run. size: the job's bytes. Value: the ID of the run that has the idempotency key."""
 
     job: Job
@@ -21,21 +20,21 @@ class RunStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     size: int = 0
 
 
-class RunCancel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=131):
+class RunCancel(Command, frozen=True, kw_only=True, omit_defaults=True, tag=131):
     """Stop a run's job, unless the run has finished."""
 
     run_id: str
     evaluation: Evaluation
 
 
-class RunsDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=132):
+class RunsDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=132):
     """Delete finished runs, and advance the retention clock to `clock_ns`."""
 
     run_ids: list[str] = []
     clock_ns: int = 0
 
 
-class RunNoticesSent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=133):
+class RunNoticesSent(Command, frozen=True, kw_only=True, omit_defaults=True, tag=133):
     """Record which results a channel accepted. The one that `failed` with `error` moves to the end of the queue."""
 
     channel: tuple[str, str]
@@ -44,7 +43,7 @@ class RunNoticesSent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     error: str = ""
 
 
-class RunsCancel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=142):
+class RunsCancel(Command, frozen=True, kw_only=True, omit_defaults=True, tag=142):
     """Stop the runs that have not finished. Value: their number.
 
     evaluations: by run ID, for those that have a job. only_queued: spare those that have started. missed_start: they end
@@ -57,7 +56,7 @@ class RunsCancel(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     missed_start: bool = False
 
 
-class WarmRunStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=143):
+class WarmRunStart(Command, frozen=True, kw_only=True, omit_defaults=True, tag=143):
     """Queue a run for its job's workers. Value: the ID of the run that has the idempotency key."""
 
     run_id: str
@@ -73,14 +72,14 @@ class WarmRunStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     size: int = 0
 
 
-class WorkersReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=144):
+class WorkersReport(Command, frozen=True, kw_only=True, omit_defaults=True, tag=144):
     """Record what a node reports about its workers, and give the free ones their next runs."""
 
     node_id: str
     updates: list[WorkerUpdate]
 
 
-class WarmQueueAdvance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=145):
+class WarmQueueAdvance(Command, frozen=True, kw_only=True, omit_defaults=True, tag=145):
     """Take back the runs of a job's lost workers, and assign what can start.
 
     resumed: by run ID, the execution whose retry delay is over.
@@ -90,7 +89,7 @@ class WarmQueueAdvance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     resumed: dict[str, int] = {}
 
 
-class RunsArchive(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=146):
+class RunsArchive(Command, frozen=True, kw_only=True, omit_defaults=True, tag=146):
     """Move results into the archive.
 
     segments: the data of each new segment (state/archived_runs.py). oversized: the IDs of runs that stay uncompressed.
@@ -100,7 +99,7 @@ class RunsArchive(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     oversized: list[str] = []
 
 
-class RunSegmentCompact(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=147):
+class RunSegmentCompact(Command, frozen=True, kw_only=True, omit_defaults=True, tag=147):
     """Replace a segment's data with a version that lacks the deleted runs at the positions `erased`."""
 
     number: int
@@ -108,7 +107,7 @@ class RunSegmentCompact(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     data: bytes
 
 
-class RunSegmentsDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=148):
+class RunSegmentsDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=148):
     """Delete segments of the archive, except for those that are too recent to be deleted early."""
 
     numbers: list[int]

@@ -1,7 +1,6 @@
 """Commands for evaluations, plans and allocations."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.fsm.packing import PackedPlan
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
 from nomadpy.models.allocations.lease import Lease
@@ -9,46 +8,46 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import Plan
 
 
-class EvalUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=11):
+class EvalUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=11):
     """Insert or update evaluations."""
 
     evals: list[Evaluation]
 
 
-class EvalDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=12):
+class EvalDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=12):
     """Remove collected evaluations and allocations."""
 
     eval_ids: list[str] = []
     alloc_ids: list[str] = []
 
 
-class AllocClientUpdate(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=13):
+class AllocClientUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=13):
     """Apply allocation updates from clients. Only client-owned fields are read."""
 
     allocs: list[Allocation]
     evaluations: list[Evaluation] = []
 
 
-class AllocTransition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=14):
+class AllocTransition(Command, frozen=True, kw_only=True, omit_defaults=True, tag=14):
     """Set the desired transitions of allocations, by ID."""
 
     transitions: dict[str, DesiredTransition]
     evaluations: list[Evaluation] = []
 
 
-class PlanResults(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=15):
+class PlanResults(Command, frozen=True, kw_only=True, omit_defaults=True, tag=15):
     """Commit the plans that the applier accepted. Value: for each plan, "" or the reason that it was skipped."""
 
     plans: list[Plan]
 
 
-class PackedPlans(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=42):
+class PackedPlans(Command, frozen=True, kw_only=True, omit_defaults=True, tag=42):
     """The compact encoding of PlanResults, used since format 3. `EntryCodec` writes it; it is never proposed directly."""
 
     plans: list[PackedPlan]
 
 
-class LeaseSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=111):
+class LeaseSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=111):
     """Store an allocation's lease, or delete it with None. cas: its modify index, or 0 if there is none."""
 
     alloc_id: str

@@ -1,31 +1,30 @@
 """Commands for join tokens, agent certificates and the CA."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.joining import JoinRecord, JoinRole, JoinToken
 from nomadpy.models.cluster.trust import AgentCertificate, Phase, Revocation
 
 
-class NodeAuthoritySet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=63):
+class NodeAuthoritySet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=63):
     """Store the cluster CA, with its key wrapped (pki/keyring.py)."""
 
     authority: RootKey
 
 
-class JoinTokenUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=64):
+class JoinTokenUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=64):
     """Store a new join token."""
 
     token: JoinToken
 
 
-class JoinTokenDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=65):
+class JoinTokenDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=65):
     """Delete a join token, or all expired ones if the ID is ""."""
 
     id: str = ""
 
 
-class JoinTokenUse(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=66):
+class JoinTokenUse(Command, frozen=True, kw_only=True, omit_defaults=True, tag=66):
     """Record a join. `machine` is the digest of the host's key. `record` is added to the history of joins."""
 
     id: str
@@ -34,29 +33,25 @@ class JoinTokenUse(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     record: JoinRecord | None = None
 
 
-class AgentCertificatesUpsert(
-    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=83
-):
+class AgentCertificatesUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=83):
     """Record the certificates that agents have connected with."""
 
     seen: list[AgentCertificate]
 
 
-class AgentCertificatesDelete(
-    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=84
-):
+class AgentCertificatesDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=84):
     """Delete the records of expired certificates."""
 
     ids: list[str]
 
 
-class CertificatesRevoke(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=85):
+class CertificatesRevoke(Command, frozen=True, kw_only=True, omit_defaults=True, tag=85):
     """Revoke agents or user certificates."""
 
     revocations: list[Revocation]
 
 
-class CARotationStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=86):
+class CARotationStart(Command, frozen=True, kw_only=True, omit_defaults=True, tag=86):
     """Start replacing the CA `replaces` with `ca`. link: the new CA's certificate, signed by the old CA."""
 
     ca: RootKey
@@ -65,7 +60,7 @@ class CARotationStart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     skip_offline: bool = False
 
 
-class CARotationStep(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=87):
+class CARotationStep(Command, frozen=True, kw_only=True, omit_defaults=True, tag=87):
     """Finish a phase of the rotation that began at `start_time`."""
 
     phase: Phase

@@ -2,25 +2,26 @@
 
 import msgspec
 
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import Sealed
 
 
-class RootKeyUpsert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=22):
+class RootKeyUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=22):
     """Store a root key. An active key marks the others inactive, or rekeying with `full`."""
 
     key: RootKey
     full: bool = False
 
 
-class RootKeyDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=23):
+class RootKeyDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=23):
     """Delete an inactive root key. Without `force`, no variable may still use it."""
 
     key_id: str
     force: bool = False
 
 
-class VariableSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=30):
+class VariableSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=30):
     """Store a variable. `cas` is the required ModifyIndex, or 0 if it must not exist, and `lock_id` identifies the lock holder.
 
     Value: models.variable.Written, as a map.
@@ -33,7 +34,7 @@ class VariableSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     lock_id: str = ""
 
 
-class VariableDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=31):
+class VariableDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=31):
     """Delete a variable, if it exists. `cas` and the value are as for VariableSet."""
 
     namespace: str
@@ -41,7 +42,7 @@ class VariableDelete(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     cas: int | None = None
 
 
-class VariableLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=32):
+class VariableLock(Command, frozen=True, kw_only=True, omit_defaults=True, tag=32):
     """Acquire a variable's lock, creating the variable if necessary.
 
     `lock_id` is the new lock's ID, and `held_id` lets the holder keep its existing one. `ttl` and `delay` are in nanoseconds.
@@ -58,7 +59,7 @@ class VariableLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     held_id: str = ""
 
 
-class VariableUnlock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=33):
+class VariableUnlock(Command, frozen=True, kw_only=True, omit_defaults=True, tag=33):
     """Release a lock. `reason` is released, expired (which starts the lock delay) or delayed (which ends it).
 
     Value: as for VariableSet.
@@ -79,7 +80,7 @@ class Resealed(msgspec.Struct, frozen=True, array_like=True):
     sealed: Sealed
 
 
-class VariableReseal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=34):
+class VariableReseal(Command, frozen=True, kw_only=True, omit_defaults=True, tag=34):
     """Replace the ciphertext of variables without changing their indexes or times.
 
     Rekeying root keys that are no longer used become inactive.

@@ -1,15 +1,12 @@
 """The commands for backups, restores, moves and replicas of host volumes."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy, VolumeReplica
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
-class HostVolumeOperationSet(
-    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=106
-):
+class HostVolumeOperationSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=106):
     """Replace a volume's operation if it is still `before`. With `node_id`, the volume is on that node from now on.
 
     `evaluations` reschedule the jobs of a recovered volume, since format 11.
@@ -28,9 +25,7 @@ class HostVolumeOperationSet(
     backup_warning: str | None = None
 
 
-class HostVolumeOperationsSet(
-    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=119
-):
+class HostVolumeOperationsSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=119):
     """Change the operations of volumes that relocate together, all or none, and record the replicas that result."""
 
     changes: list[HostVolumeOperationSet]
@@ -38,14 +33,14 @@ class HostVolumeOperationsSet(
     evaluations: list[Evaluation] = []
 
 
-class VolumeReplicationSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=120):
+class VolumeReplicationSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=120):
     """Replace the replication policies of volumes, by ID."""
 
     namespace: str
     policies: dict[str, ReplicationPolicy]
 
 
-class VolumeReplicasWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=121):
+class VolumeReplicasWrite(Command, frozen=True, kw_only=True, omit_defaults=True, tag=121):
     """Change the records of replicas. An added or updated one must carry its volume's current epoch."""
 
     added: list[VolumeReplica] = []

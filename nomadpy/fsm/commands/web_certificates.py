@@ -1,11 +1,10 @@
 """Commands for ingress certificates."""
 
-import msgspec
-
+from nomadpy.fsm.commands.base import Command
 from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 
 
-class WebCertificatesWrite(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=101):
+class WebCertificatesWrite(Command, frozen=True, kw_only=True, omit_defaults=True, tag=101):
     """Delete and store certificates. Nothing is written if a row has changed since its `modify_index`."""
 
     rows: list[StoredCertificate] = []

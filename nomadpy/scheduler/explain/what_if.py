@@ -85,7 +85,7 @@ class World:
         self._before = snapshot
         self._now_ns = now_ns
         self._entropy = entropy
-        self._store = StateStore()
+        self._store = StateStore(snapshot.schema)
         self._store.replace(snapshot)
         self._table = NodeTable()
         self._store.subscribe(self._table.note)

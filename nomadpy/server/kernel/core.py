@@ -114,7 +114,7 @@ class Core:
         """The CA from this server's previous run. It signs the server's own certificate until the
         state is available.
         """
-        self._codec = codec or EntryCodec()
+        self._codec = codec or EntryCodec(store.schema)
 
     def snapshot(self) -> Snapshot:
         """Return the current locally applied state."""

@@ -2,67 +2,66 @@
 
 import re
 from collections.abc import Callable, Iterator
-from typing import get_args
 
-from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.codec import is_compressed
+from nomadpy.fsm.codec import commands_of, is_compressed
 from nomadpy.fsm.commands import Command
 from nomadpy.runtime.gc_tuning import without_cycles
 from nomadpy.runtime.metrics import Registry
 from nomadpy.state.schema import ALLOCS
 
-_FSM: dict[type[Command], str] = {
-    commands.JobRegister: "register_job",
-    commands.JobDeregister: "deregister_job",
-    commands.JobTag: "apply_job_version_tag",
-    commands.JobScale: "scale_job",
-    commands.JobBatchPurge: "batch_deregister_job",
-    commands.NodeRegister: "register_node",
-    commands.NodeStatus: "node_status_update",
-    commands.NodeDrain: "node_drain_update",
-    commands.NodeEligibility: "node_eligibility_update",
-    commands.NodeDeregister: "deregister_node",
-    commands.EvalUpsert: "update_eval",
-    commands.EvalDelete: "delete_eval",
-    commands.AllocClientUpdate: "alloc_client_update",
-    commands.AllocTransition: "apply_alloc_update_desired_transition",
-    commands.PackedPlans: "apply_packed_plan_results",
-    commands.DeploymentUpdate: "apply_deployment_status_update",
-    commands.DeploymentPromote: "apply_deployment_promotion",
-    commands.SchedulerConfigSet: "apply_scheduler_config",
-    commands.AutopilotConfigSet: "autopilot",
-    commands.RootKeyUpsert: "apply_wrapped_root_key_upsert",
-    commands.RootKeyDelete: "apply_wrapped_root_key_delete",
-    commands.ClusterMetadataSet: "cluster_meta",
-    commands.ReconcileSummaries: "reconcile_summaries",
-    commands.Noop: "noop",
-    commands.LogFormatSet: "apply_log_format",
-    commands.HostVolumeUpsert: "apply_host_volume_register",
-    commands.VolumeClaimDelete: "apply_task_group_host_volume_claim_delete",
-    commands.ACLBootstrap: "apply_acl_token_bootstrap",
-    commands.ACLRoleDelete: "apply_acl_role_delete_by_id",
-    commands.QuotaUpsert: "apply_quota_spec_upsert",
-    commands.QuotaDelete: "apply_quota_spec_delete",
-    commands.ServiceReport: "apply_service_registration_upsert",
-    commands.ServiceDelete: "apply_service_registration_delete_by_id",
-    commands.NodeAuthoritySet: "apply_node_authority",
-    commands.JobPolicyUpsert: "apply_sentinel_policy_upsert",
-    commands.JobPolicyDelete: "apply_sentinel_policy_delete",
-    commands.RegionServersSet: "apply_region_servers",
-    commands.Replicate: "apply_replication",
+_FSM = {
+    "JobRegister": "register_job",
+    "JobDeregister": "deregister_job",
+    "JobTag": "apply_job_version_tag",
+    "JobScale": "scale_job",
+    "JobBatchPurge": "batch_deregister_job",
+    "NodeRegister": "register_node",
+    "NodeStatus": "node_status_update",
+    "NodeDrain": "node_drain_update",
+    "NodeEligibility": "node_eligibility_update",
+    "NodeDeregister": "deregister_node",
+    "EvalUpsert": "update_eval",
+    "EvalDelete": "delete_eval",
+    "AllocClientUpdate": "alloc_client_update",
+    "AllocTransition": "apply_alloc_update_desired_transition",
+    "PackedPlans": "apply_packed_plan_results",
+    "DeploymentUpdate": "apply_deployment_status_update",
+    "DeploymentPromote": "apply_deployment_promotion",
+    "SchedulerConfigSet": "apply_scheduler_config",
+    "AutopilotConfigSet": "autopilot",
+    "RootKeyUpsert": "apply_wrapped_root_key_upsert",
+    "RootKeyDelete": "apply_wrapped_root_key_delete",
+    "ClusterMetadataSet": "cluster_meta",
+    "ReconcileSummaries": "reconcile_summaries",
+    "Noop": "noop",
+    "LogFormatSet": "apply_log_format",
+    "HostVolumeUpsert": "apply_host_volume_register",
+    "VolumeClaimDelete": "apply_task_group_host_volume_claim_delete",
+    "ACLBootstrap": "apply_acl_token_bootstrap",
+    "ACLRoleDelete": "apply_acl_role_delete_by_id",
+    "QuotaUpsert": "apply_quota_spec_upsert",
+    "QuotaDelete": "apply_quota_spec_delete",
+    "ServiceReport": "apply_service_registration_upsert",
+    "ServiceDelete": "apply_service_registration_delete_by_id",
+    "NodeAuthoritySet": "apply_node_authority",
+    "JobPolicyUpsert": "apply_sentinel_policy_upsert",
+    "JobPolicyDelete": "apply_sentinel_policy_delete",
+    "RegionServersSet": "apply_region_servers",
+    "Replicate": "apply_replication",
 }
 """The metric names that differ from the default, such as `apply_variable_set` for VariableSet."""
 _WORD_BREAK = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
-TIMERS = {
-    command: "nomad.nomad.fsm."
-    + _FSM.get(command, "apply_" + _WORD_BREAK.sub("_", command.__name__).lower())
-    for command in get_args(Command)
-}
 LARGE_ENTRY_BYTES = 2_048
 """Compressed. Such an entry may change a hundred rows or more."""
 MANY_ALLOCS = 1_000
 """A smaller state is quick to scan."""
+
+
+def timer_of(command: type[Command]) -> str:
+    """Return the name of a command's metric."""
+    name = command.__name__
+    return "nomad.nomad.fsm." + _FSM.get(name, "apply_" + _WORD_BREAK.sub("_", name).lower())
 
 
 class MeasuredStateMachine:
@@ -71,6 +70,7 @@ class MeasuredStateMachine:
     def __init__(self, inner: StateMachine, metrics: Registry) -> None:
         self._inner = inner
         self._metrics = metrics
+        self._timers = {kind: timer_of(kind) for kind in commands_of(inner.store.schema)}
 
     def apply(self, index: int, data: bytes) -> object:
         """See StateMachine."""
@@ -91,7 +91,7 @@ class MeasuredStateMachine:
         metrics.observe("nomad.raft.fsm.apply", took_ms)
         command = self._inner.last_command
         if command is not None:
-            metrics.observe(TIMERS[command], took_ms)
+            metrics.observe(self._timers[command], took_ms)
         return result
 
     def snapshot(self) -> Callable[[], Iterator[bytes]]:

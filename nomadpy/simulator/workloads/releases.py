@@ -10,6 +10,8 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.releases import releases
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls import JobScale, JobWrite
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
@@ -28,8 +30,7 @@ from nomadpy.simulator.cluster import SimClient, SimCluster, SimServer
 from nomadpy.simulator.invariants import ViolationError
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import ALLOCS, RELEASES
-from nomadpy.state.tables import releases
+from nomadpy.state.schema import ALLOCS
 
 STACK = "app"
 MIGRATION = "app-migrate"

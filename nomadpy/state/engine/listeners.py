@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 
 from nomadpy.runtime import logs
 from nomadpy.state.engine.changes import ChangeSet
-from nomadpy.state.schema import TABLES
+from nomadpy.state.engine.modules import Schema
 
 log = logs.get(__name__)
 
@@ -16,7 +16,8 @@ _MAX_COMBINATIONS = 1024
 class Listeners:
     """Listeners, called in the order in which they were added."""
 
-    def __init__(self) -> None:
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
         self._all: list[tuple[Listener, frozenset[str] | None]] = []
         self._by_tables: dict[frozenset[str], list[Listener]] = {}
 
@@ -26,7 +27,7 @@ class Listeners:
         Raises ValueError for an unknown table.
         """
         followed = None if tables is None else frozenset(tables)
-        if unknown := sorted((followed or frozenset()) - TABLES.keys()):
+        if unknown := sorted((followed or frozenset()) - self._schema.tables.keys()):
             raise ValueError(f"cannot follow unknown tables: {', '.join(unknown)}")
         self._all.append((listener, followed))
         self._by_tables.clear()

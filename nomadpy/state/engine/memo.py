@@ -55,6 +55,7 @@ class _RecordedRows:
 class _RecordedReads(Reads):
     def __init__(self, snapshot: Snapshot, inputs: _Inputs) -> None:
         self._snapshot, self._inputs = snapshot, inputs
+        self.schema = snapshot.schema
 
     def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         return cast("Rows[K, V]", _RecordedRows(spec.name, self._snapshot.rows(spec), self._inputs))

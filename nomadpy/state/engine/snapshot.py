@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.table import Rows, Table, TableSpec, select
 from nomadpy.state.reads import Reads
 
@@ -9,11 +10,16 @@ from nomadpy.state.reads import Reads
 class Snapshot(Reads):
     """The whole state at one index. It is immutable, free to create, and safe to read from any thread."""
 
-    __slots__ = ("_index", "_table_indexes", "_tables")
+    __slots__ = ("_index", "_table_indexes", "_tables", "schema")
 
     def __init__(
-        self, index: int, tables: dict[str, Table[Any, Any]], table_indexes: dict[str, int]
+        self,
+        index: int,
+        tables: dict[str, Table[Any, Any]],
+        table_indexes: dict[str, int],
+        schema: Schema,
     ) -> None:
+        self.schema = schema
         self._index = index
         self._tables = tables
         self._table_indexes = table_indexes
@@ -32,6 +38,10 @@ class Snapshot(Reads):
     def table_indexes(self) -> dict[str, int]:
         """The index of each table. Callers must not modify it."""
         return self._table_indexes
+
+    def with_tables(self, tables: dict[str, Table[Any, Any]]) -> Snapshot:
+        """Return this state with some tables replaced, and with the same indexes."""
+        return Snapshot(self._index, self._tables | tables, self._table_indexes, self.schema)
 
     def rows[K, V](self, spec: TableSpec[K, V]) -> Rows[K, V]:
         """One table."""

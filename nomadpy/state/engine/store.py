@@ -13,21 +13,24 @@ from typing import Any
 from nomadpy.state import derive
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.listeners import Listener, Listeners
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableWriter
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.engine.watch import Watches
 from nomadpy.state.persistence.checksum import checksum
-from nomadpy.state.schema import FIRST_INDEXES, TABLES, first_tables
+from nomadpy.state.schema import first_tables
 
 
 class StateStore:
     """One server's state. A single thread writes to it, and snapshots can be read from any thread."""
 
-    def __init__(self) -> None:
-        self._current = Snapshot(0, first_tables(), dict(FIRST_INDEXES))
-        self._listeners = Listeners()
-        self.watch = Watches({name: spec.indexes for name, spec in TABLES.items()})
+    def __init__(self, schema: Schema) -> None:
+        self.schema = schema
+        tables = first_tables(schema.tables.values())
+        self._current = Snapshot(0, tables, dict(schema.first_indexes), schema)
+        self._listeners = Listeners(schema)
+        self.watch = Watches({name: spec.indexes for name, spec in schema.tables.items()})
 
     @property
     def index(self) -> int:
@@ -50,7 +53,7 @@ class StateStore:
         """Move to an index whose entry changes nothing. Raises ValueError as `transaction` does."""
         self._check(index)
         self._publish(
-            Snapshot(index, self._current.tables, self._current.table_indexes),
+            Snapshot(index, self._current.tables, self._current.table_indexes, self.schema),
             ChangeSet(index, []),
         )
 
@@ -85,7 +88,7 @@ class StateStore:
             tables[name] = writers[name].commit()
             table_indexes[name] = max(table_indexes[name], tx.index)
         self._publish(
-            Snapshot(tx.index, tables, table_indexes),
+            Snapshot(tx.index, tables, table_indexes, self.schema),
             ChangeSet(tx.index, changes, command=tx.command),
         )
 

@@ -57,12 +57,14 @@ class TableSpec[K: Hashable, V]:
     """A table's name, types, indexes and sums.
 
     msgspec decodes rows and keys as `row_type` and `key_type`. `first_index` is the table's index before its first write.
-    `multi_indexes` are read like `indexes`, but cannot be watched.
+    `multi_indexes` are read like `indexes`, but cannot be watched. `is_plain` marks a table that is written often, from which
+    nothing is derived, and which the scheduler never reads.
     """
 
     __slots__ = (
         "first_index",
         "indexes",
+        "is_plain",
         "key_type",
         "multi_indexes",
         "name",
@@ -82,6 +84,7 @@ class TableSpec[K: Hashable, V]:
         orders: Mapping[str, OrderSpec] | None = None,
         sums: SumSpec | None = None,
         first_index: int = 0,
+        is_plain: bool = False,
     ) -> None:
         self.name = name
         self.key_type = key_type
@@ -91,6 +94,7 @@ class TableSpec[K: Hashable, V]:
         self.orders: dict[str, OrderSpec] = dict(orders or {})
         self.sums = sums
         self.first_index = first_index
+        self.is_plain = is_plain
 
 
 class Rows[K: Hashable, V](Protocol):

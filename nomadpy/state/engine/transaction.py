@@ -24,6 +24,7 @@ class Transaction(Reads):
         "command",
         "index",
         "now_ns",
+        "schema",
     )
 
     def __init__(
@@ -35,6 +36,7 @@ class Transaction(Reads):
         self._tables = base.tables
         self._writers: dict[str, TableWriter[Any, Any]] = {}
         self._changes: dict[tuple[str, Any], Change] = {}
+        self.schema = base.schema
         self.index = index
         self.now_ns = now_ns
         self.command = command

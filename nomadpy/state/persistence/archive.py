@@ -21,6 +21,7 @@ from nomadpy.models.cluster.trust import TrustState
 from nomadpy.runtime.archives.bounded_tar import BoundedTarFile
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.state.engine.incremental_free import release
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import table_of
 from nomadpy.state.persistence import persist
@@ -76,6 +77,7 @@ class Contents(msgspec.Struct, frozen=True):
     sha256: str
     counts: dict[str, int]
     state: IO[bytes]
+    schema: Schema
     log_format: int = 1
     redacted: bool = False
     is_rehearsal: bool = False
@@ -103,20 +105,20 @@ def write(target: IO[bytes], meta: Meta, chunks: Iterable[bytes]) -> None:
             _add(tar, SUMS, len(sums), io.BytesIO(sums.encode()))
 
 
-def read(source: IO[bytes], present: Present | None = None) -> Contents:
+def read(source: IO[bytes], schema: Schema, present: Present | None = None) -> Contents:
     """Verify an archive and decode its state once. Blocks, and raises CorruptionError.
 
     Rows that equal those in `present` are reused, to save memory.
     """
     state = tempfile.TemporaryFile()  # noqa: SIM115 - the caller's from here on
     try:
-        return _read(source, state, present)
+        return _read(source, state, schema, present)
     except BaseException:
         state.close()
         raise
 
 
-def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Contents:
+def _read(source: IO[bytes], state: IO[bytes], schema: Schema, present: Present | None) -> Contents:
     digests: dict[str, str] = {}
     meta_data = sums = b""
     size = 0
@@ -161,7 +163,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
         )
     state.seek(0)
     # The live state stays in memory, so avoid building a second copy just to verify the file.
-    reader = persist.Reader(only_check=(ALLOCS.name, EVALS.name), present=present)
+    reader = persist.Reader(schema, only_check=(ALLOCS.name, EVALS.name), present=present)
     try:
         while data := state.read(_READ):
             reader.feed(data)
@@ -181,6 +183,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
         sha256=digests[STATE],
         counts=reader.counts(),
         state=state,
+        schema=schema,
         log_format=snapshot.log_format(),
         redacted=bool(keys) and not any(_has_material(key) for key in keys),
         is_rehearsal=restore_mode.is_rehearsal(snapshot),
@@ -194,7 +197,7 @@ def _read(source: IO[bytes], state: IO[bytes], present: Present | None) -> Conte
 def state_of(contents: Contents) -> Snapshot:
     """Decode the state in a verified archive, and close it."""
     with contents.state as state:
-        return persist.read(iter(lambda: state.read(_READ), b"")).snapshot
+        return persist.read(iter(lambda: state.read(_READ), b""), contents.schema).snapshot
 
 
 def without_secrets(snapshot: Snapshot) -> Snapshot:
@@ -206,7 +209,7 @@ def without_secrets(snapshot: Snapshot) -> Snapshot:
         for key, row in tables[name].items():
             writer.put(key, bare(row))
         tables[name] = writer.commit()
-    return Snapshot(snapshot.index, tables, snapshot.table_indexes)
+    return snapshot.with_tables(tables)
 
 
 def _without_material(key: RootKey) -> RootKey:

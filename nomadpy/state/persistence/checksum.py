@@ -14,8 +14,8 @@ import msgspec
 
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import TABLES
 
 STEP_ROWS = 32
 STEP_BYTES = 64 << 10
@@ -29,10 +29,10 @@ Sums = dict[str, str]
 
 
 @functools.cache
-def shape() -> str:
+def shape(schema: Schema) -> str:
     """Return a digest of the row schemas. Servers with different schemas must not compare checksums."""
-    _, parts = msgspec.json.schema_components([spec.row_type for spec in TABLES.values()])
-    described = msgspec.json.encode((sorted(TABLES), parts), order="sorted")
+    _, parts = msgspec.json.schema_components([spec.row_type for spec in schema.tables.values()])
+    described = msgspec.json.encode((sorted(schema.tables), parts), order="sorted")
     return hashlib.blake2b(described, digest_size=8).hexdigest()
 
 

@@ -5,10 +5,7 @@ downgrade, a server that loaded such a snapshot would appear to differ from one 
 at their first index until the upgrade is finalized, and snapshots omit them.
 """
 
-from collections.abc import Mapping
-
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import FIRST_INDEXES
 
 TABLES_OF_FORMAT_9 = frozenset(
     """acl_auth_methods acl_binding_rules acl_policies acl_roles acl_tokens allocs autopilot cluster copies deployments
@@ -44,12 +41,12 @@ _TABLES_BY_FORMAT = {
 }
 
 
-def indexes_to_store(indexes: Mapping[str, int]) -> dict[str, int]:
+def indexes_to_store(snapshot: Snapshot) -> dict[str, int]:
     """Return the table indexes without those of unused newer tables, which a reader fills in."""
     return {
         name: index
-        for name, index in indexes.items()
-        if name in TABLES_OF_FORMAT_9 or index != FIRST_INDEXES.get(name)
+        for name, index in snapshot.table_indexes.items()
+        if name in TABLES_OF_FORMAT_9 or index != snapshot.schema.first_indexes.get(name)
     }
 
 
@@ -58,4 +55,6 @@ def held_indexes(snapshot: Snapshot) -> dict[str, int]:
     known = _TABLES_BY_FORMAT.get(max(snapshot.log_format(), 9))
     if known is None:
         return {}
-    return {name: index for name, index in FIRST_INDEXES.items() if name not in known}
+    return {
+        name: index for name, index in snapshot.schema.first_indexes.items() if name not in known
+    }

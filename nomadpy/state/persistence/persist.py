@@ -21,13 +21,14 @@ from typing import Any
 import msgspec
 
 from nomadpy.runtime.errors import CorruptionError
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import Table, table_of
 from nomadpy.state.persistence.format_9 import indexes_to_store
 from nomadpy.state.persistence.packed_rows import Packs, unpacked
 from nomadpy.state.persistence.row_decoder import Present, RowDecoder
 from nomadpy.state.persistence.row_encoder import JobPool, pieces, stored
-from nomadpy.state.schema import FIRST_INDEXES, RUN_SEGMENTS, TABLES
+from nomadpy.state.schema import RUN_SEGMENTS
 
 FORMAT = "nomadpy-state"
 VERSIONS = {"header": 1, "jobs": 1, "table": 1, "pack": 1, "extra": 1, "end": 1}
@@ -101,7 +102,7 @@ def write(
 def _payloads(
     snapshot: Snapshot, extras: Mapping[str, Iterable[bytes]], packs: Packs
 ) -> Iterator[tuple[str, Any]]:
-    yield "header", Header(FORMAT, snapshot.index, indexes_to_store(snapshot.table_indexes))
+    yield "header", Header(FORMAT, snapshot.index, indexes_to_store(snapshot))
     pool, jobs_written = JobPool(), 0
     for section in _row_sections(snapshot, packs, pool):
         for jobs in pieces(pool.jobs[jobs_written:]):
@@ -115,7 +116,7 @@ def _payloads(
 
 def _row_sections(snapshot: Snapshot, packs: Packs, pool: JobPool) -> Iterator[tuple[str, Any]]:
     """Each section's jobs are in the pool when it is yielded."""
-    for name in TABLES:
+    for name in snapshot.schema.tables:
         table = snapshot.tables[name]
         if name in packs:
             for pack in packs[name]:
@@ -139,7 +140,7 @@ def _frame(section: str, payload: Any) -> bytes:
 # -- reading --------------------------------------------------------------------------------------------
 
 
-def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
+def read(chunks: Iterable[bytes], schema: Schema, present: Present | None = None) -> Restored:
     """The inverse of `write`. Raises CorruptionError for a truncated, corrupt or newer stream.
 
     present: a state whose equal rows are reused.
@@ -148,7 +149,7 @@ def read(chunks: Iterable[bytes], present: Present | None = None) -> Restored:
     collecting = gc.isenabled()
     gc.disable()
     try:
-        reader = Reader(present=present, packed=True)
+        reader = Reader(schema, present=present, packed=True)
         for chunk in chunks:
             reader.feed(chunk)
         return reader.finish()
@@ -164,6 +165,7 @@ class Reader:
 
     def __init__(
         self,
+        schema: Schema,
         *,
         only_check: Collection[str] = (),
         present: Present | None = None,
@@ -174,13 +176,14 @@ class Reader:
         packed: accept packs. Uploads must not contain any, because packs have no size limit and older servers reject
         them.
         """
+        self._schema = schema
         self._packed = packed
         self.header: Header | None = None
         self._only_check = only_check
         self._checked = dict.fromkeys(only_check, 0)
         self._decoder = RowDecoder(present)
         # Tables grow piece by piece, so that little is left to do when the stream ends.
-        self._tables = {name: table_of(spec) for name, spec in TABLES.items()}
+        self._tables = {name: table_of(spec) for name, spec in schema.tables.items()}
         self._extras: dict[str, list[bytes]] = {}
         self._ended = False
         self._count = 0
@@ -208,8 +211,9 @@ class Reader:
             raise CorruptionError("snapshot is truncated in the middle of a frame")
         if self.header is None or not self._ended:
             raise CorruptionError("snapshot is truncated: its end marker is missing")
-        indexes = {**FIRST_INDEXES, **self.header.table_indexes}
-        return Restored(Snapshot(self.header.index, self._tables, indexes), self._extras)
+        indexes = {**self._schema.first_indexes, **self.header.table_indexes}
+        snapshot = Snapshot(self.header.index, self._tables, indexes, self._schema)
+        return Restored(snapshot, self._extras)
 
     def counts(self) -> dict[str, int]:
         """Rows so far, by table."""
@@ -234,7 +238,7 @@ class Reader:
             self._decoder.take_jobs(frame.payload)
         elif frame.section == "table":
             piece = msgspec.msgpack.decode(frame.payload, type=_Piece)
-            spec = TABLES[piece.table]
+            spec = self._schema.tables[piece.table]
             if piece.table in self._only_check:
                 self._checked[piece.table] += self._decoder.count(spec, piece.rows)
             else:
@@ -256,7 +260,7 @@ class Reader:
             raise CorruptionError(
                 "snapshot has packed rows, which are not valid in a saved snapshot"
             )
-        rows = self._decoder.rows(TABLES[pack.table], unpacked(pack.data), pack.jobs)
+        rows = self._decoder.rows(self._schema.tables[pack.table], unpacked(pack.data), pack.jobs)
         self._tables[pack.table] = _with_rows(self._tables[pack.table], rows)
 
 

@@ -14,4 +14,4 @@ def shareable(snapshot: Snapshot) -> Snapshot:
             if (redacted := redactor.redact(row)) != row:
                 writer.put(key, redacted)
         tables[name] = writer.commit()
-    return Snapshot(snapshot.index, tables, snapshot.table_indexes)
+    return snapshot.with_tables(tables)

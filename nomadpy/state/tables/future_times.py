@@ -1,11 +1,10 @@
 """Move stored times back to the present after a leader's clock was ahead.
 
-`RULES` lists every replicated time that would otherwise postpone something until the wrong date. A past event moves to
+The state modules' `time_rules` list every replicated time that would otherwise postpone something until the wrong date. A past event moves to
 now, and a deadline keeps its distance from the event that set it. The rules are an effect of `ClockRewind`, so changing
 one needs a new log format.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -20,18 +19,16 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import DeploymentState
 from nomadpy.runtime.units import SECOND
 from nomadpy.state import schema
+from nomadpy.state.engine.modules import TimeRule
 from nomadpy.state.engine.table import TableSpec
 from nomadpy.state.engine.transaction import Transaction
-
-Rule = Callable[[Any, int], Any]
-"""Takes a value and the current time. Returns the same object if it needs no change."""
 
 _WEEK = 7 * 24 * 3600 * SECOND
 
 
 def rewind(tx: Transaction, tables: list[str]) -> None:
     """Apply the rules of these tables."""
-    for spec, rule in RULES.items():
+    for spec, rule in tx.schema.time_rules.items():
         if spec.name not in tables:
             continue
         for key in list(tx.rows(spec).keys()):
@@ -47,8 +44,8 @@ def _time_ns(row: msgspec.Struct, field: str) -> int:
     return gotime.to_ns(value) if isinstance(value, str) else value or 0
 
 
-def _earlier[Row: msgspec.Struct](row: Row, by_ns: int, *fields: str) -> Row:
-    """A time that is not set stays so."""
+def earlier[Row: msgspec.Struct](row: Row, by_ns: int, *fields: str) -> Row:
+    """Move these times back. A time that is not set stays so."""
     if by_ns <= 0:
         return row
     for field in fields:
@@ -59,20 +56,24 @@ def _earlier[Row: msgspec.Struct](row: Row, by_ns: int, *fields: str) -> Row:
     return row
 
 
-def _events(*fields: str) -> Rule:
-    return _all(*map(_period, fields))
+def events(*fields: str) -> TimeRule:
+    """Return a rule for the times of past events."""
+    return all_of(*map(period, fields))
 
 
-def _period(start: str, *deadlines: str) -> Rule:
-    return lambda row, now_ns: _earlier(row, _time_ns(row, start) - now_ns, start, *deadlines)
+def period(start: str, *deadlines: str) -> TimeRule:
+    """Return a rule for an event and the deadlines that it set."""
+    return lambda row, now_ns: earlier(row, _time_ns(row, start) - now_ns, start, *deadlines)
 
 
-def _at_most(deadline: str, longest_ns: int) -> Rule:
-    """For a deadline whose start is not stored."""
-    return lambda row, now_ns: _period(deadline)(row, now_ns + longest_ns)
+def at_most(deadline: str, longest_ns: int) -> TimeRule:
+    """Return a rule for a deadline whose start is not stored."""
+    return lambda row, now_ns: period(deadline)(row, now_ns + longest_ns)
 
 
-def _all(*rules: Rule) -> Rule:
+def all_of(*rules: TimeRule) -> TimeRule:
+    """Return a rule that applies these in order."""
+
     def apply(row: Any, now_ns: int) -> Any:
         for rule in rules:
             row = rule(row, now_ns)
@@ -81,7 +82,9 @@ def _all(*rules: Rule) -> Rule:
     return apply
 
 
-def _in(field: str, rule: Rule) -> Rule:
+def within(field: str, rule: TimeRule) -> TimeRule:
+    """Return a rule for the value of one field."""
+
     def apply(row: Any, now_ns: int) -> Any:
         part = getattr(row, field)
         moved = part and rule(part, now_ns)
@@ -90,7 +93,9 @@ def _in(field: str, rule: Rule) -> Rule:
     return apply
 
 
-def _each(rule: Rule) -> Rule:
+def each(rule: TimeRule) -> TimeRule:
+    """Return a rule for a collection."""
+
     def apply(parts: Any, now_ns: int) -> Any:
         if isinstance(parts, dict):
             moved = {key: rule(part, now_ns) for key, part in parts.items()}
@@ -102,7 +107,7 @@ def _each(rule: Rule) -> Rule:
 
 
 def _join_token(token: JoinToken, now_ns: int) -> Any:
-    return _at_most("expires_ns", POOL_TOKEN_TTL_NS if token.node_pool else _WEEK)(token, now_ns)
+    return at_most("expires_ns", POOL_TOKEN_TTL_NS if token.node_pool else _WEEK)(token, now_ns)
 
 
 def _node_status(node: Node, now_ns: int) -> Node:
@@ -111,7 +116,7 @@ def _node_status(node: Node, now_ns: int) -> Node:
 
 
 def _progress_deadline(group: DeploymentState, now_ns: int) -> Any:
-    return _at_most("require_progress_by", group.progress_deadline)(group, now_ns)
+    return at_most("require_progress_by", group.progress_deadline)(group, now_ns)
 
 
 def _announcement(silence: AlertSilence, now_ns: int) -> AlertSilence:
@@ -132,50 +137,47 @@ def _pool_deadlines(pool: PoolScaling, now_ns: int) -> PoolScaling:
     if ahead_ns <= 0:
         return pool
     return replace(
-        _earlier(pool, ahead_ns, "add_after", "remove_after"),
-        addition=pool.addition and _earlier(pool.addition, ahead_ns, "until"),
-        removal=pool.removal and _earlier(pool.removal, ahead_ns, "until"),
+        earlier(pool, ahead_ns, "add_after", "remove_after"),
+        addition=pool.addition and earlier(pool.addition, ahead_ns, "until"),
+        removal=pool.removal and earlier(pool.removal, ahead_ns, "until"),
     )
 
 
-_WRITTEN = _events("create_time", "modify_time")
-_OPERATION = _events("start_time", "end_time")
+_WRITTEN = events("create_time", "modify_time")
+_OPERATION = events("start_time", "end_time")
 
-RULES: dict[TableSpec[Any, Any], Rule] = {
-    schema.ACL_TOKENS: _period("create_time", "expires_ns"),
-    schema.ALERTS: _events("start_time", "modify_time", "clear_time"),
-    schema.ALERT_CHANNELS: _events("last_delivery_time"),
-    schema.ALERT_NOTICES: _events("time", "end_time"),
-    schema.ALERT_SILENCES: _all(_period("start_time", "end_time"), _announcement),
-    schema.ALLOCS: _all(
-        _WRITTEN, _in("reschedule_tracker", _in("events", _each(_events("reschedule_time"))))
+RULES: dict[TableSpec[Any, Any], TimeRule] = {
+    schema.ACL_TOKENS: period("create_time", "expires_ns"),
+    schema.ALERTS: events("start_time", "modify_time", "clear_time"),
+    schema.ALERT_CHANNELS: events("last_delivery_time"),
+    schema.ALERT_NOTICES: events("time", "end_time"),
+    schema.ALERT_SILENCES: all_of(period("start_time", "end_time"), _announcement),
+    schema.ALLOCS: all_of(
+        _WRITTEN, within("reschedule_tracker", within("events", each(events("reschedule_time"))))
     ),
-    schema.BACKUP_RECORDS: _all(
-        _events("backup_time", "attempt_time"), _in("test", _events("time", "passed_time"))
+    schema.BACKUP_RECORDS: all_of(
+        events("backup_time", "attempt_time"), within("test", events("time", "passed_time"))
     ),
-    schema.DEPLOYMENTS: _all(_WRITTEN, _in("task_groups", _each(_progress_deadline))),
-    schema.EVALS: _all(_period("create_time", "wait_until"), _events("modify_time")),
-    schema.HOST_VOLUMES: _all(
+    schema.DEPLOYMENTS: all_of(_WRITTEN, within("task_groups", each(_progress_deadline))),
+    schema.EVALS: all_of(period("create_time", "wait_until"), events("modify_time")),
+    schema.HOST_VOLUMES: all_of(
         _WRITTEN,
-        _events("last_backup_time", "last_scheduled_time"),
-        _in("operation", _OPERATION),
-        _in("last_failover", _OPERATION),
+        events("last_backup_time", "last_scheduled_time"),
+        within("operation", _OPERATION),
+        within("last_failover", _OPERATION),
     ),
-    schema.IMAGES: _events("push_time", "unused_since", "backup_time"),
-    schema.JOB_HEALTH: _all(_events("modify_time"), _in("health", _events("since"))),
+    schema.IMAGES: events("push_time", "unused_since", "backup_time"),
+    schema.JOB_HEALTH: all_of(events("modify_time"), within("health", events("since"))),
     schema.JOIN_TOKENS: _join_token,
-    schema.NODES: _all(
-        _node_status, _in("drain_strategy", _period("started_at", "force_deadline"))
+    schema.NODES: all_of(
+        _node_status, within("drain_strategy", period("started_at", "force_deadline"))
     ),
-    schema.ONE_TIME_TOKENS: _at_most("expires_ns", 600 * SECOND),
+    schema.ONE_TIME_TOKENS: at_most("expires_ns", 600 * SECOND),
     schema.PERIODIC_LAUNCHES: min,
-    schema.POOL_SCALING: _all(_pool_deadlines, _in("events", _each(_events("time")))),
-    schema.RELEASES: _in(
-        "release", _all(_period("modify_time", "watch_until"), _events("submit_time"))
-    ),
-    schema.ROOT_KEYS: _all(_period("create_time", "publish_time"), _events("retired_time")),
-    schema.SCALING_EVENTS: _each(_each(_events("time"))),
-    schema.SERVICE_FAULTS: _in("status", _period("start_time", "end_time")),
-    schema.TASK_USAGE: _events("oom_ns", "offered_ns"),
+    schema.POOL_SCALING: all_of(_pool_deadlines, within("events", each(events("time")))),
+    schema.ROOT_KEYS: all_of(period("create_time", "publish_time"), events("retired_time")),
+    schema.SCALING_EVENTS: each(each(events("time"))),
+    schema.SERVICE_FAULTS: within("status", period("start_time", "end_time")),
+    schema.TASK_USAGE: events("oom_ns", "offered_ns"),
     schema.WEB_CERTIFICATES: _certificate_retry,
 }

@@ -2,19 +2,17 @@
 
 import msgspec
 
-from nomadpy.jobspec.bound_volumes import BOUND_VOLUMES_FORMAT
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
-from nomadpy.models.nodes.volume_replica import DEFAULT_REPLICATION_FORMAT
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import ClusterMetadata
-from nomadpy.state.tables import host_volumes, unchecked_plugins
+from nomadpy.state.tables import unchecked_plugins
 
-_OVERSUBSCRIPTION_FORMAT = 16
+OVERSUBSCRIPTION_FORMAT = 16
 
 
 def set_scheduler_config(tx: Transaction, config: SchedulerConfiguration, cas: int | None) -> bool:
@@ -125,8 +123,10 @@ def migrated(restored: Snapshot, saved_format: int, now_ns: int) -> Snapshot:
     """Return a restored state with the changes that finalization has made since its snapshot's format."""
     if saved_format >= restored.log_format():
         return restored
-    store = StateStore()
-    store.replace(Snapshot(restored.index - 1, restored.tables, restored.table_indexes))
+    store = StateStore(restored.schema)
+    store.replace(
+        Snapshot(restored.index - 1, restored.tables, restored.table_indexes, restored.schema)
+    )
     with store.transaction(restored.index, now_ns) as tx:
         _migrate(tx, saved_format)
     return store.snapshot()
@@ -134,15 +134,12 @@ def migrated(restored: Snapshot, saved_format: int, now_ns: int) -> Snapshot:
 
 def _migrate(tx: Transaction, before: int) -> None:
     version = tx.log_format()
-    if before < BOUND_VOLUMES_FORMAT <= version:
-        host_volumes.claim_for_running(tx)
-    if before < DEFAULT_REPLICATION_FORMAT <= version:
-        host_volumes.replicate_existing(tx)
-    if before < _OVERSUBSCRIPTION_FORMAT <= version:
-        _enable_oversubscription(tx)
+    for since_format, migrate in tx.schema.migrations:
+        if before < since_format <= version:
+            migrate(tx)
 
 
-def _enable_oversubscription(tx: Transaction) -> None:
+def enable_oversubscription(tx: Transaction) -> None:
     """Apply the new default, unless an operator has changed the scheduler's settings."""
     config = tx.scheduler_config()
     if config.create_index and config.create_index == config.modify_index:

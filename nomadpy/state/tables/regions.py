@@ -28,7 +28,7 @@ def keyed(rows: SharedRows) -> Iterator[tuple[RowKey, Any]]:
 
 def row_at(state: Reads, key: RowKey) -> Any:
     """A row of a shared table, or None."""
-    return state.rows(schema.TABLES[key[0]]).get(key[1])
+    return state.rows(state.schema.tables[key[0]]).get(key[1])
 
 
 def is_own(state: Reads, key: RowKey) -> bool:
@@ -56,7 +56,7 @@ def set_servers(tx: Transaction, region: str, servers: list[RegionServer]) -> No
 def put_copies(tx: Transaction, source: str, rows: SharedRows) -> None:
     """Store rows of the cluster `source`, with indexes of this region's log."""
     for key, row in keyed(rows):
-        tx.upsert(schema.TABLES[key[0]], key[1], row)
+        tx.upsert(tx.schema.tables[key[0]], key[1], row)
         tx.put(schema.COPIES, key, source)
 
 
@@ -74,7 +74,7 @@ def drop_copies(tx: Transaction, source: str, keys: Iterable[RowKey]) -> None:
         elif origin == source:
             if in_use(tx, key):
                 continue
-            tx.delete(schema.TABLES[table], name)
+            tx.delete(tx.schema.tables[table], name)
             if table == schema.NAMESPACES.name and tx.log_format() >= 11:
                 namespaces._delete_contents(tx, name)
         tx.delete(schema.COPIES, key)

@@ -35,7 +35,7 @@ def keep_holders(before: Snapshot, restored: Snapshot) -> Snapshot:
             _release_saved_locks(tx, restored)
         _copy_sessions(tx, before)
         _copy_variables(tx, before)
-    return Snapshot(restored.index, tables, restored.table_indexes)
+    return restored.with_tables(tables)
 
 
 def _cluster_id(snapshot: Snapshot) -> str:

@@ -35,4 +35,4 @@ def keep_tokens(before: Snapshot, restored: Snapshot) -> Snapshot:
         schema.CLUSTER.name: cluster.commit(),
         schema.COPIES.name: copies.commit(),
     }
-    return Snapshot(restored.index, {**restored.tables, **kept}, restored.table_indexes)
+    return restored.with_tables(kept)

@@ -38,8 +38,10 @@ def keep_progress(before: Snapshot, restored: Snapshot, now_ns: int) -> Snapshot
             held.append(row)
         else:
             known.append(current)
-    store = StateStore()
-    unsettled = Snapshot(restored.index - 1, restored.tables, restored.table_indexes)
+    store = StateStore(restored.schema)
+    unsettled = Snapshot(
+        restored.index - 1, restored.tables, restored.table_indexes, restored.schema
+    )
     store.replace(unsettled)
     with store.transaction(restored.index, now_ns) as tx:
         for key in restored.rows(schema.JOBS).members("periodic", True):
@@ -49,7 +51,7 @@ def keep_progress(before: Snapshot, restored: Snapshot, now_ns: int) -> Snapshot
         for row in held:
             _stop(tx, row.run)
     # Ending a job has derived a result for its run, which a second transaction at the same index replaces.
-    store.replace(Snapshot(unsettled.index, store.snapshot().tables, restored.table_indexes))
+    store.replace(unsettled.with_tables(store.snapshot().tables))
     with store.transaction(restored.index, now_ns) as tx:
         for current in known:
             if current.run.finished:

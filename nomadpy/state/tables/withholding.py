@@ -1,4 +1,4 @@
-"""Withhold service instances from discovery and load balancing: those of suspect nodes, and those that a release has yet to check.
+"""Withhold service instances from discovery and load balancing: those of suspect nodes, and those that an `InstanceGate` has yet to admit.
 
 Such an instance may well work, so it is withheld only while another one can take its traffic. Its checks keep their results, so
 KV sessions that depend on them continue.
@@ -15,8 +15,7 @@ from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import releases, services
-from nomadpy.state.tables.release_trials import Trials
+from nomadpy.state.tables import services
 
 
 def follow(
@@ -25,6 +24,7 @@ def follow(
     """Update the registrations' statuses, and return the resulting changes. ended: the removed registrations."""
     if not len(tx.rows(schema.SERVICES)):
         return []
+    gates = tx.schema.hooks.instance_gates
     touched = list(ended)
     flipped: list[ServiceRegistration] = []
     for change in changes:
@@ -32,33 +32,36 @@ def follow(
             touched += filter(None, (change.before, change.after))
         elif change.table == schema.NODES.name and has_flipped(change):
             flipped += _instances_on(tx, change.after or change.before)
-        elif change.table == schema.RELEASES.name:
-            flipped += _instances_of_trials(tx, change)
+        else:
+            for gate in gates:
+                if change.table == gate.table.name:
+                    flipped += gate.affected_by(tx, change)
     if not touched and not flipped:
         return []
     suspects = select(tx.rows(schema.NODES), "suspect", True)
     suspect_names = {row.id: _name(row) for node in suspects for row in _instances_on(tx, node)}
-    trials = Trials(tx)
+    holds = [gate.holds(tx) for gate in gates]
     names = set(map(_name, touched)).intersection(suspect_names.values())
     for job in {(row.namespace, row.job_id) for row in (*touched, *flipped)}:
-        if trials.may_withhold(*job):
+        if any(hold.may_withhold(*job) for hold in holds):
             flipped += tx.services_by_job(*job)
     names.update(map(_name, flipped))
+
+    def is_gated(row: ServiceRegistration) -> bool:
+        return any(hold.withholds(row) for hold in holds)
 
     @functools.cache
     def has_old_instance(namespace: str, job_id: str) -> bool:
         """Any service counts, because a new port changes a service's name."""
         return any(
-            row.status in PASSING_STATUSES
-            and row.id not in suspect_names
-            and not trials.withholds(row)
+            row.status in PASSING_STATUSES and row.id not in suspect_names and not is_gated(row)
             for row in tx.services_by_job(namespace, job_id)
         )
 
     def status_of(row: ServiceRegistration) -> str:
         if row.id in suspect_names:
             return WITHHELD
-        is_held = trials.withholds(row) and has_old_instance(row.namespace, row.job_id)
+        is_held = is_gated(row) and has_old_instance(row.namespace, row.job_id)
         return UNVERIFIED if is_held else ""
 
     return [change for name in sorted(names) for change in _update(tx, name, status_of)]
@@ -84,14 +87,6 @@ def _update(
             services.put(tx, msgspec.structs.replace(row, status=status))
             key = (row.namespace, row.id)
             yield Change(schema.SERVICES.name, key, row, tx.service(*key))
-
-
-def _instances_of_trials(tx: Transaction, change: Change) -> Iterator[ServiceRegistration]:
-    """Yield the registrations that a change to a release can affect. A new release also ends its predecessor's trials."""
-    release = (change.after or change.before).release
-    rows = (change.before, *releases.of_stack(tx, release.namespace, release.stack)[:2])
-    for job_id in sorted({job_id for row in rows if row for job_id in row.trials}):
-        yield from tx.services_by_job(release.namespace, job_id)
 
 
 def has_flipped(change: Change) -> bool:

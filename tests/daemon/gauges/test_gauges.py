@@ -10,8 +10,9 @@ from typing import Any, cast
 import pytest
 
 from nomadpy.daemon.gauges.collect import HostFigures, RuntimeGauges, certificate_gauges
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.apply import StateMachine
-from nomadpy.fsm.codec import encode_entry
+from nomadpy.fsm.codec import commands_of, encode_entry
 from nomadpy.fsm.commands import ClusterMetadataSet, Command, Entry
 from nomadpy.models.nodes.stats import HostCPUStats, HostMemoryStats, HostStats
 from nomadpy.pki.issuing import write_ca, write_certificate
@@ -49,8 +50,8 @@ def entry(command: Command) -> bytes:
 
 def test_applying_is_timed_by_command_and_changes_no_result() -> None:
     registry = Registry(ManualClock())
-    measured = MeasuredStateMachine(StateMachine(StateStore()), registry)
-    plain = StateMachine(StateStore())
+    measured = MeasuredStateMachine(StateMachine(StateStore(SCHEMA)), registry)
+    plain = StateMachine(StateStore(SCHEMA))
     command = entry(ClusterMetadataSet(cluster_id="c"))
     assert measured.apply(2, command) == plain.apply(2, command)
     samples = rows(registry, "Samples")
@@ -59,7 +60,7 @@ def test_applying_is_timed_by_command_and_changes_no_result() -> None:
 
 
 def test_a_prepared_restore_changes_the_state_only_when_it_is_called() -> None:
-    source, store = StateMachine(StateStore()), StateStore()
+    source, store = StateMachine(StateStore(SCHEMA)), StateStore(SCHEMA)
     source.apply(1, entry(ClusterMetadataSet(cluster_id="saved")))
     measured = MeasuredStateMachine(StateMachine(store), Registry(SystemClock()))
     assert isinstance(measured, PreparesRestore)
@@ -71,7 +72,7 @@ def test_a_prepared_restore_changes_the_state_only_when_it_is_called() -> None:
 
 def test_an_undecodable_entry_is_not_counted_as_a_command() -> None:
     registry = Registry(ManualClock())
-    measured = MeasuredStateMachine(StateMachine(StateStore()), registry)
+    measured = MeasuredStateMachine(StateMachine(StateStore(SCHEMA)), registry)
     measured.apply(2, entry(ClusterMetadataSet(cluster_id="c")))
     measured.apply(3, b"\xff\xff")
     samples = rows(registry, "Samples")
@@ -80,10 +81,10 @@ def test_an_undecodable_entry_is_not_counted_as_a_command() -> None:
 
 
 def test_every_command_has_a_timer() -> None:
-    from typing import get_args
 
-    assert set(get_args(Command)) == set(fsm_timing.TIMERS)
-    assert len(set(fsm_timing.TIMERS.values())) == len(fsm_timing.TIMERS)
+    timers = {kind.__name__: fsm_timing.timer_of(kind) for kind in commands_of(SCHEMA)}
+    assert len(set(timers.values())) == len(timers)
+    assert fsm_timing._FSM.keys() <= timers.keys()
 
 
 def test_every_rpc_has_valid_metric_names() -> None:

@@ -22,6 +22,7 @@ from nomadpy.agent.services.registrations import registration_of
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.template.definitions import definitions
 from nomadpy.agent.template.settings import TemplateSettings
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.jobspec.dependencies import target_of
 from nomadpy.jobspec.multiregion import regional_copy
 from nomadpy.jobspec.schedules.periodic import launch_after
@@ -157,7 +158,7 @@ def consul_check(block):
 
 @converts("job.group.service.proxy", ServiceProxy())
 def proxied_service(block):
-    return _proxied(StateStore().snapshot(), "default", Service(proxy=block))
+    return _proxied(StateStore(SCHEMA).snapshot(), "default", Service(proxy=block))
 
 
 @converts("job.group.task.template", Template(dest_path="local/a"), perms="600")

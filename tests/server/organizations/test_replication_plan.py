@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.access.acl import Token
 from nomadpy.models.cluster.regions import Shared, SharedRows
 from nomadpy.server.organizations.regions.replication_plan import compare
@@ -21,5 +22,5 @@ def test_an_expired_token_is_skipped_and_the_rows_after_it_are_copied(expires_ns
     ]
     rows = SharedRows(acl_tokens=tokens)
     shared = Shared(cluster_id="other", index=1, access_control=True, rows=rows)
-    difference = compare(StateStore().snapshot(), shared, "west", NOW_NS)
+    difference = compare(StateStore(SCHEMA).snapshot(), shared, "west", NOW_NS)
     assert [token.accessor_id for _, token in difference.put] == copied

@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.listeners import Listeners
 
@@ -11,7 +12,7 @@ def entry(index, *tables):
 
 
 def test_a_listener_gets_its_tables_and_every_restore_in_subscription_order():
-    listeners, seen = Listeners(), []
+    listeners, seen = Listeners(SCHEMA), []
     listeners.add(lambda changes: seen.append(("jobs", changes.index)), ["jobs", "evals"])
     listeners.add(lambda changes: seen.append(("all", changes.index)))
     listeners.notify(entry(1, "variables"))
@@ -27,4 +28,4 @@ def test_a_listener_gets_its_tables_and_every_restore_in_subscription_order():
 
 def test_a_misspelled_table_is_rejected():
     with pytest.raises(ValueError, match=r"unknown tables: job$"):
-        Listeners().add(print, ["jobs", "job"])
+        Listeners(SCHEMA).add(print, ["jobs", "job"])

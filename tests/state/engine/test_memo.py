@@ -5,6 +5,7 @@ import random
 import pytest
 
 from nomadpy.state.engine.memo import Memo
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableSpec, select, table_of, values
 
@@ -20,7 +21,9 @@ READS = {
 
 
 def state(rows, index=1):
-    return Snapshot(index, {"numbers": table_of(NUMBERS, rows.items())}, {"numbers": index})
+    return Snapshot(
+        index, {"numbers": table_of(NUMBERS, rows.items())}, {"numbers": index}, Schema()
+    )
 
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.commands import (
     EvalDelete,
     EvalUpsert,
@@ -18,7 +19,7 @@ from tests.support.fsm.fsm_samples import Machine, evaluation, job, node
 
 
 def test_a_new_state_has_the_built_in_pools_and_the_default_namespace_at_index_1() -> None:
-    state = StateStore().snapshot()
+    state = StateStore(SCHEMA).snapshot()
     assert [(p.name, p.create_index, p.modify_index) for p in state.node_pools()] == [
         ("all", 1, 1),
         ("default", 1, 1),
@@ -29,7 +30,7 @@ def test_a_new_state_has_the_built_in_pools_and_the_default_namespace_at_index_1
 
 
 def test_tables_that_were_never_written_report_what_a_fresh_server_does() -> None:
-    state = StateStore().snapshot()
+    state = StateStore(SCHEMA).snapshot()
     for name in ("jobs", "nodes", "allocs", "evals", "deployments", "job_summaries", "root_keys"):
         assert state.table_index(name) == 0
     for name in (
@@ -47,7 +48,7 @@ def test_tables_that_were_never_written_report_what_a_fresh_server_does() -> Non
 
 
 def test_the_settings_have_defaults_with_index_0_until_they_are_written() -> None:
-    state = StateStore().snapshot()
+    state = StateStore(SCHEMA).snapshot()
     assert state.scheduler_config().scheduler_algorithm == "binpack"
     assert state.scheduler_config().create_index == 0
     assert state.autopilot_config().create_index == 0
@@ -67,7 +68,7 @@ def test_a_snapshot_never_changes() -> None:
 
 
 def test_a_transaction_that_raises_leaves_nothing_behind() -> None:
-    store = StateStore()
+    store = StateStore(SCHEMA)
     before = store.snapshot()
 
     def fail() -> None:
@@ -81,7 +82,7 @@ def test_a_transaction_that_raises_leaves_nothing_behind() -> None:
 
 
 def test_entries_are_applied_once_and_in_order() -> None:
-    store = StateStore()
+    store = StateStore(SCHEMA)
     store.advance(3)
     with pytest.raises(ValueError, match="3"):
         store.transaction(3)
@@ -117,7 +118,7 @@ def test_feed_reports_every_index_in_order_even_without_changes() -> None:
 
 
 def test_row_created_and_deleted_in_one_transaction_is_not_reported() -> None:
-    store = StateStore()
+    store = StateStore(SCHEMA)
     seen: list[ChangeSet] = []
     store.subscribe(seen.append)
     with store.transaction(2) as tx:

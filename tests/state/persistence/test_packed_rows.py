@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 from nomadpy.runtime.errors import CorruptionError
@@ -80,11 +81,11 @@ def test_every_snapshot_captures_its_point_in_time(seed):
 
 
 def test_packs_are_not_written_for_older_servers_and_not_taken_from_an_upload():
-    plain = persist.Reader()
+    plain = persist.Reader(SCHEMA)
     plain.feed(b"".join(populated_machine(packed_rows.PACKED_SINCE - 1).machine.snapshot()()))
     assert plain.counts()["allocs"] == 40
     with pytest.raises(CorruptionError, match="packed rows"):
-        persist.Reader().feed(b"".join(populated_machine().machine.snapshot()()))
+        persist.Reader(SCHEMA).feed(b"".join(populated_machine().machine.snapshot()()))
 
 
 def test_a_corrupt_pack_is_rejected():

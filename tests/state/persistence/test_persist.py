@@ -7,6 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.releases.commands import ReleaseWrite
 from nomadpy.fsm.commands import (
     ACLAuthMethodUpsert,
     ACLBindingRuleUpsert,
@@ -46,7 +48,6 @@ from nomadpy.fsm.commands import (
     QuotaUpsert,
     RecommendationUpsert,
     RegionServersSet,
-    ReleaseWrite,
     Replicate,
     RootKeyUpsert,
     RunBlobsStore,
@@ -103,7 +104,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import checksum
-from nomadpy.state.schema import RUN_SEGMENTS, TABLES
+from nomadpy.state.schema import RUN_SEGMENTS
 from tests.support.fsm.command_samples import ALERT_COMMANDS, COMMANDS
 from tests.support.fsm.fsm_samples import Machine, alloc, deployment, evaluation, job, node, plan
 
@@ -284,7 +285,7 @@ def _add_framework(m: Machine) -> None:
 def assert_same(first: Snapshot, other: Snapshot) -> None:
     assert other.index == first.index
     assert other.table_indexes == first.table_indexes
-    for name, spec in TABLES.items():
+    for name, spec in SCHEMA.tables.items():
         keys = list(first.tables[name].keys())
         assert list(other.tables[name].keys()) == keys
         assert [other.tables[name].get(key) for key in keys] == [
@@ -300,12 +301,12 @@ def assert_same(first: Snapshot, other: Snapshot) -> None:
 
 def test_a_state_survives_with_every_table_index_and_secondary_index() -> None:
     state = full()
-    assert all(len(state.tables[name]) for name in TABLES if name != "autopilot")
-    assert_same(state, persist.read(persist.write(state)).snapshot)
+    assert all(len(state.tables[name]) for name in SCHEMA.tables if name != "autopilot")
+    assert_same(state, persist.read(persist.write(state), SCHEMA).snapshot)
 
 
 def test_jobs_are_written_once_and_shared_again() -> None:
-    restored = persist.read(persist.write(full())).snapshot
+    restored = persist.read(persist.write(full()), SCHEMA).snapshot
     a1, a2, a3 = (restored.alloc(i) for i in ("a1", "a2", "a3"))
     assert a1 is not None
     assert a2 is not None
@@ -335,7 +336,7 @@ def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:
     m.run(JobRegister(job=job()))
     m.run(PlanResults(plans=[plan(*allocs)]))
     chunks = list(persist.write(m.state))
-    restored = persist.read(chunks).snapshot
+    restored = persist.read(chunks, SCHEMA).snapshot
     first, second = restored.allocs()
     assert first.allocated_resources is second.allocated_resources
     assert first.eval_id is second.eval_id
@@ -348,21 +349,21 @@ def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:
 
 def test_a_reader_that_only_checks_a_table_counts_its_rows_and_keeps_none() -> None:
     state = full()
-    reader = persist.Reader(only_check=("allocs",))
+    reader = persist.Reader(SCHEMA, only_check=("allocs",))
     for chunk in persist.write(state):
         reader.feed(chunk)
-    assert reader.counts() == {name: len(state.tables[name]) for name in TABLES}
+    assert reader.counts() == {name: len(state.tables[name]) for name in SCHEMA.tables}
     assert not list(reader.finish().snapshot.allocs())
 
 
 def test_empty_state_round_trips() -> None:
-    state = StateStore().snapshot()
-    assert_same(state, persist.read(persist.write(state)).snapshot)
+    state = StateStore(SCHEMA).snapshot()
+    assert_same(state, persist.read(persist.write(state), SCHEMA).snapshot)
 
 
 def test_extras_come_back_in_order() -> None:
     extras = {"requests": [b"one", b"", b"two"], "other": [b"three"]}
-    assert persist.read(persist.write(full(), extras)).extras == extras
+    assert persist.read(persist.write(full(), extras), SCHEMA).extras == extras
 
 
 @pytest.mark.slow
@@ -375,7 +376,7 @@ def test_stream_can_be_split_anywhere(cuts: list[int]) -> None:
         size = cuts[iteration % len(cuts)]
         chunks.append(stream[start : start + size])
         start, iteration = start + size, iteration + 1
-    assert persist.read(chunks).snapshot.table_indexes == state.table_indexes
+    assert persist.read(chunks, SCHEMA).snapshot.table_indexes == state.table_indexes
 
 
 _STATE = full()
@@ -388,14 +389,14 @@ def test_a_corrupt_byte_is_rejected_or_changes_a_value_and_nothing_else(
     stream = bytearray(b"".join(persist.write(_STATE)))
     stream[position % len(stream)] = byte
     with contextlib.suppress(CorruptionError):
-        persist.read([bytes(stream)])
+        persist.read([bytes(stream)], SCHEMA)
 
 
 @given(length=st.integers(0, 1 << 20))
 def test_truncated_stream_is_rejected(length: int) -> None:
     stream = b"".join(persist.write(_STATE))
     with pytest.raises(CorruptionError):
-        persist.read([stream[: length % len(stream)]])
+        persist.read([stream[: length % len(stream)]], SCHEMA)
 
 
 def test_a_section_of_a_newer_server_is_rejected_with_a_reason() -> None:
@@ -403,7 +404,7 @@ def test_a_section_of_a_newer_server_is_rejected_with_a_reason() -> None:
     for section, version in (("table", 2), ("novelty", 1)):
         body = msgspec.msgpack.encode((section, version, None))
         with pytest.raises(CorruptionError, match="written by a newer one"):
-            persist.read([chunks[0], len(body).to_bytes(4, "big") + body, *chunks[1:]])
+            persist.read([chunks[0], len(body).to_bytes(4, "big") + body, *chunks[1:]], SCHEMA)
 
 
 def test_frames_that_are_missing_or_repeated_are_noticed() -> None:
@@ -415,7 +416,7 @@ def test_frames_that_are_missing_or_repeated_are_noticed() -> None:
         chunks[1:],
     ):
         with pytest.raises(CorruptionError):
-            persist.read(invalid)
+            persist.read(invalid, SCHEMA)
 
 
 def test_the_checksum_reports_states_apart() -> None:
@@ -437,7 +438,7 @@ def test_the_checksum_does_not_depend_on_which_jobs_are_shared() -> None:
     writer = state.tables["allocs"].writer()
     writer.put("a2", unshared)
     tables = {**state.tables, "allocs": writer.commit()}
-    assert checksum(Snapshot(state.index, tables, state.table_indexes)) == checksum(state)
+    assert checksum(Snapshot(state.index, tables, state.table_indexes, SCHEMA)) == checksum(state)
 
 
 def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
@@ -453,7 +454,7 @@ def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
         writers["jobs"].delete(("default", "web"))
         writers["job_versions"].delete(("default", "web", 0))
         tables = {**m.state.tables, **{name: w.commit() for name, w in writers.items()}}
-        return checksum(Snapshot(m.state.index, tables, m.state.table_indexes))
+        return checksum(Snapshot(m.state.index, tables, m.state.table_indexes, SCHEMA))
 
     base = checksum_with({"a": "1", "b": "2"}, 2)
     assert checksum_with({"b": "2", "a": "1"}, 2) == base
@@ -463,7 +464,7 @@ def test_checksum_covers_rows_and_allocation_jobs_but_not_dict_order() -> None:
 
 def test_restore_reuses_equal_rows() -> None:
     state = full()
-    restored = persist.read(persist.write(state), lambda: state).snapshot
+    restored = persist.read(persist.write(state), SCHEMA, lambda: state).snapshot
     assert_same(state, restored)
     for name, table in state.tables.items():
         for key, row in table.items():
@@ -482,4 +483,4 @@ def test_restore_does_not_reuse_changed_rows() -> None:
     other.run(JobRegister(job=job(priority=7)))
     other.run(PlanResults(plans=[plan(alloc("a1"), alloc("a2"))]))
     chunks = list(persist.write(m.state))
-    assert list(persist.write(persist.read(chunks, lambda: other.state).snapshot)) == chunks
+    assert list(persist.write(persist.read(chunks, SCHEMA, lambda: other.state).snapshot)) == chunks

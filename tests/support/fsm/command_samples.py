@@ -6,6 +6,7 @@ field's default.
 
 from pathlib import Path
 
+from nomadpy.feature_state.releases.commands import ReleasesDelete, ReleaseWrite
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.packing import pack
@@ -772,7 +773,7 @@ COMMANDS: list[c.Command] = [
     ),
     c.RunBlobsMove(namespace="default", digests=["sha256:c"], nodes=["n1", "n2"]),
     c.RunBlobsDelete(keys=[("default", "sha256:c")], unused_index=2),
-    c.ReleaseWrite(
+    ReleaseWrite(
         row=StoredRelease(
             release=StackRelease(
                 id="l1",
@@ -785,7 +786,7 @@ COMMANDS: list[c.Command] = [
         registrations=[c.JobRegister(job=job("shop-web"), enforce_index=0)],
         withdrawn=[("shop-web", 3)],
     ),
-    c.ReleasesDelete(release_ids=["l1"]),
+    ReleasesDelete(release_ids=["l1"]),
     c.RunsCancel(
         run_ids=["r1"], evaluations={"r1": evaluation("e9")}, only_queued=True, missed_start=True
     ),

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.commands import Applied, Command, Entry
@@ -103,7 +104,7 @@ class Machine:
     """A state machine with its own log; each entry is a second later than the one before."""
 
     def __init__(self) -> None:
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.machine = StateMachine(self.store)
         self.log: list[bytes] = []
 

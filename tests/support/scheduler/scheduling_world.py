@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import (
     Allocation,
@@ -167,7 +168,7 @@ class World:
     """A state store, a clock and a seed; every decision is applied as the plan applier and the log would."""
 
     def __init__(self, seed: int = 1) -> None:
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.now = START
         self.entropy = SeededEntropy(seed)
         self.table = NodeTable()

@@ -3,6 +3,7 @@
 import contextlib
 import json
 
+from nomadpy.feature_state.releases.releases import newest
 from nomadpy.models.allocations.allocation import TaskState
 from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.calls import JobWrite
@@ -10,7 +11,6 @@ from nomadpy.models.jobs.shared_mounts import SHARED_KEY
 from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.stacks.calls import ReleaseSubmit
 from nomadpy.rpc.methods import releases, variables
-from nomadpy.state.tables.releases import newest
 from tests.support.server.server_world import SECOND, job, running
 
 OVERLAPS = {"Canary": 1, "AutoPromote": True, "AutoRevert": True}

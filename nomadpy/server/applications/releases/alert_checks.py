@@ -1,15 +1,15 @@
 """Find the stacks whose last release has failed, or is slow. Pure."""
 
+from nomadpy.feature_state.releases import releases
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.stacks.history import DEPLOYED, FAILED
 from nomadpy.server.applications.releases.progress import is_replaced
 from nomadpy.server.kernel.problems import HOUR, Condition, Facts, Results, command
-from nomadpy.state import schema
-from nomadpy.state.tables import releases
 
 
 def failed_releases(facts: Facts) -> Results:
     """Report a failed release until the next one, for at most an hour. After a revert, nothing else shows it."""
-    for namespace, stack in sorted(facts.state.tables[schema.RELEASES.name].index_keys("stack")):
+    for namespace, stack in sorted(facts.state.tables[RELEASES.name].index_keys("stack")):
         release = releases.of_stack(facts.state, namespace, stack)[0].release
         failure = release.failure
         if release.status != FAILED or failure is None or facts.now_ns > release.modify_time + HOUR:
@@ -34,7 +34,7 @@ def failed_releases(facts: Facts) -> Results:
 
 def slow_releases(facts: Facts) -> Results:
     """Report a release that has made a path much slower, until the next one, for at most an hour."""
-    for namespace, stack in sorted(facts.state.tables[schema.RELEASES.name].index_keys("stack")):
+    for namespace, stack in sorted(facts.state.tables[RELEASES.name].index_keys("stack")):
         row = releases.of_stack(facts.state, namespace, stack)[0]
         release = row.release
         if (

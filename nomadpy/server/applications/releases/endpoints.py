@@ -6,6 +6,8 @@ import functools
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases import releases
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
@@ -54,8 +56,7 @@ from nomadpy.server.workloads.scheduling.trial_state import with_job
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import RELEASES
-from nomadpy.state.tables import jobs, releases
+from nomadpy.state.tables import jobs
 
 MAX_BYTES = 3 << 20
 """For a release's jobs and their sources, which share one log entry."""
@@ -281,7 +282,7 @@ def origin_of(stated: ReleaseOrigin, context: CallContext) -> ReleaseOrigin:
 
 
 def _without_jobs(state: Snapshot, namespace: str, job_ids: tuple[str, ...]) -> Snapshot:
-    trial = StateStore()
+    trial = StateStore(state.schema)
     trial.replace(state)
     with trial.transaction(state.index + 1) as tx:
         for job_id in job_ids:

@@ -3,7 +3,9 @@
 import asyncio
 import functools
 
-from nomadpy.fsm.commands import ReleasesDelete, VariableSet
+from nomadpy.feature_state.releases.commands import ReleasesDelete
+from nomadpy.feature_state.releases.schema import RELEASES
+from nomadpy.fsm.commands import VariableSet
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.release import ReleaseFailure, StoredRelease
@@ -30,7 +32,7 @@ from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import ALLOCS, DEPLOYMENTS, EVALS, JOBS, RELEASES, SERVICES
+from nomadpy.state.schema import ALLOCS, DEPLOYMENTS, EVALS, JOBS, SERVICES
 
 log = logs.get(__name__)
 

@@ -2,7 +2,8 @@
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import ReleaseWrite
+from nomadpy.feature_state.releases.commands import ReleaseWrite
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models.calls import JobScale
 from nomadpy.models.envelope import Answer
@@ -26,7 +27,6 @@ from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.workloads.jobs.count_changes import group_to_scale, scale_group, with_count
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import RELEASES
 
 
 class StackScaling:

@@ -1,12 +1,13 @@
 """Build the log entry for a release's step."""
 
-from nomadpy.fsm.commands import JobRegister, ReleaseWrite, VariableSet
+from nomadpy.feature_state.releases import releases
+from nomadpy.feature_state.releases.commands import ReleaseWrite
+from nomadpy.fsm.commands import JobRegister, VariableSet
 from nomadpy.models.stacks.release import StagedJob
 from nomadpy.server.applications.releases.steps import Step
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables import releases
 
 
 def command_for(

@@ -16,6 +16,7 @@ a transaction, such as through memory corruption.
 import asyncio
 import collections
 from collections.abc import Callable, Generator
+from functools import partial
 
 import msgspec
 
@@ -106,7 +107,7 @@ class StateCheck:
             sums = await _walked(walk)
             self._core.metrics.observe_since("nomad.nomad.state_check.walk", started_s)
             # The first call inspects every type of row, which takes a tenth of a second.
-            own_shape = await self._run_blocking(shape)
+            own_shape = await self._run_blocking(partial(shape, self._core.store.schema))
             self._local_sums[index] = StateSums(index=index, shape=own_shape, sums=sums)
             for old in list(self._local_sums)[:-REMEMBERED]:
                 del self._local_sums[old]

@@ -84,7 +84,9 @@ class LocalDestination:
             )
         chunks = persist.write(state)
         return str(
-            await self._run_blocking(self._directory.write, meta, now_ns, chunks, recipients)
+            await self._run_blocking(
+                self._directory.write, meta, now_ns, chunks, state.schema, recipients
+            )
         )
 
     async def prune(self, _cluster_id: str, retain: int, just_saved: str) -> int:
@@ -120,7 +122,7 @@ class S3Destination:
             with tempfile.TemporaryFile() as plain, tempfile.TemporaryFile() as encrypted:
                 archive.write(plain, meta, persist.write(state))
                 plain.seek(0)
-                archive.read(plain, lambda: state).state.close()
+                archive.read(plain, state.schema, lambda: state).state.close()
                 plain.seek(0)
                 keys.encrypt(plain, encrypted)
                 # The library ignores a failed last write, as on a full disk.

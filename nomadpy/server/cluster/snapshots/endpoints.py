@@ -183,8 +183,10 @@ class Snapshots:
 
             def check() -> archive.Contents:
                 if keys:
-                    return read_encrypted(source, keys, self._core.snapshot)
-                return archive.read(source, self._core.snapshot)
+                    return read_encrypted(
+                        source, keys, self._core.store.schema, self._core.snapshot
+                    )
+                return archive.read(source, self._core.store.schema, self._core.snapshot)
 
             try:
                 contents: archive.Contents = await self._run_blocking(check)

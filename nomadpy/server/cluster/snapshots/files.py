@@ -19,6 +19,7 @@ from nomadpy.models.gotime import from_ns
 from nomadpy.runtime.errors import CorruptionError
 from nomadpy.runtime.files.atomic_file import sync_path
 from nomadpy.server.kernel.core import Core
+from nomadpy.state.engine.modules import Schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive
 from nomadpy.state.persistence.row_decoder import Present
@@ -56,13 +57,13 @@ def write_archive(
 
 
 def read_encrypted(
-    file: IO[bytes], keys: BackupKeys, present: Present | None = None
+    file: IO[bytes], keys: BackupKeys, schema: Schema, present: Present | None = None
 ) -> archive.Contents:
     """Like `archive.read`, for an encrypted snapshot."""
     with tempfile.TemporaryFile() as plain:
         keys.decrypt(file, plain)
         plain.seek(0)
-        return archive.read(plain, present)
+        return archive.read(plain, schema, present)
 
 
 class SnapshotFolder:
@@ -91,6 +92,7 @@ class SnapshotFolder:
         meta: archive.Meta,
         now_ns: int,
         chunks: Iterable[bytes],
+        schema: Schema,
         recipients: Sequence[str] = (),
     ) -> Path:
         """Write and verify a snapshot atomically, and return its path. Raises OSError, CorruptionError."""
@@ -112,9 +114,9 @@ class SnapshotFolder:
             with temporary.open("rb") as file:
                 _drop_page_cache(file.fileno())
                 if check_key:
-                    read = read_encrypted(file, BackupKeys(temporary, check_key))
+                    read = read_encrypted(file, BackupKeys(temporary, check_key), schema)
                 else:
-                    read = archive.read(file)
+                    read = archive.read(file, schema)
             read.state.close()
             if read.meta != meta:
                 raise CorruptionError(

@@ -14,7 +14,6 @@ from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.state import schema
 from nomadpy.state.engine.table import TableSpec, values
-from nomadpy.state.tables.future_times import RULES
 
 log = logs.get(__name__)
 
@@ -34,7 +33,7 @@ async def tables_ahead(
     names = []
     for spec in specs:
         async for row in in_steps(values(snapshot.rows(spec))):
-            if RULES[spec](row, limit_ns) is not row:
+            if snapshot.schema.time_rules[spec](row, limit_ns) is not row:
                 names.append(spec.name)
                 break
     return names
@@ -80,7 +79,8 @@ class ClockWatch(Duty):
     @counted
     async def _repair(self, *, with_tokens: bool) -> bool:
         core = self._core
-        specs = [spec for spec in RULES if with_tokens or spec not in _TOKEN_TABLES]
+        rules = core.store.schema.time_rules
+        specs = [spec for spec in rules if with_tokens or spec not in _TOKEN_TABLES]
         if tables := await tables_ahead(core, specs, CLOCK_TOLERANCE):
             log.warning("moving stored times back to the present", tables=",".join(tables))
             await core.propose(ClockRewind(tables=tables))

@@ -23,7 +23,7 @@ class Duties:
         self._duties: list[Duty] = []
         self._by_class: dict[type[Duty], Duty] = {}
         self._tasks: list[asyncio.Task[None]] = []
-        self._listeners = Listeners()
+        self._listeners = Listeners(core.store.schema)
         self.active = False
         self.is_scratch = False
         """Whether this server only verifies a snapshot, and so must not use the credentials in it."""

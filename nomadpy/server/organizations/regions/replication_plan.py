@@ -37,7 +37,9 @@ class Difference(msgspec.Struct, kw_only=True):
 
 def shared_rows(snapshot: Snapshot) -> SharedRows:
     """The rows of the shared tables, without local tokens and built-in node pools."""
-    rows = {name: list(values(snapshot.rows(schema.TABLES[name]))) for name in SHARED_TABLES}
+    rows = {
+        name: list(values(snapshot.rows(snapshot.schema.tables[name]))) for name in SHARED_TABLES
+    }
     rows["acl_tokens"] = [token for token in rows["acl_tokens"] if token.is_global]
     rows["node_pools"] = [p for p in rows["node_pools"] if p.name not in schema.BUILT_IN_POOLS]
     return SharedRows(**rows)

@@ -11,7 +11,7 @@ from nomadpy.state.engine.store import StateStore
 
 def with_job(snapshot: Snapshot, job: Job, *, now_ns: int) -> Snapshot:
     """Return a copy of the state with the job registered."""
-    trial = StateStore()
+    trial = StateStore(snapshot.schema)
     trial.replace(snapshot)
     entry = Entry(
         command=JobRegister(job=job, submission=None, evaluation=None, enforce_index=None),

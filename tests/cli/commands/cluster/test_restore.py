@@ -4,13 +4,14 @@ import io
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import archive, persist
 from tests.support.cli.faking import run
 
 
 def snapshot_without_a_ca():
-    state, file = StateStore().snapshot(), io.BytesIO()
+    state, file = StateStore(SCHEMA).snapshot(), io.BytesIO()
     archive.write(file, archive.Meta(id="1", index=state.index, term=1), persist.write(state))
     return file.getvalue()
 

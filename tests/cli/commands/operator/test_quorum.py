@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.persistence import archive, persist
 from tests.support.cli.faking import fake_agent, run
@@ -23,7 +24,7 @@ CONFIG = {
 
 
 def snapshot_file(directory: Path) -> Path:
-    store = StateStore()
+    store = StateStore(SCHEMA)
     store.advance(41)
     path = directory / "state.snap"
     with path.open("wb") as file:

@@ -8,6 +8,8 @@ import msgspec
 import msgspec.inspect as types
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
 from nomadpy.state import schema
@@ -83,12 +85,12 @@ def marks(data):
 
 
 def state_in(path):
-    with path.open("rb") as file, archive.read(file).state as state:
+    with path.open("rb") as file, archive.read(file, SCHEMA).state as state:
         return state.read()
 
 
 def test_a_redacted_snapshot_has_no_planted_secret(tmp_path, capsys):
-    store = StateStore()
+    store = StateStore(SCHEMA)
     with store.transaction(1, 0) as tx:
         for spec, key in (
             (schema.JOBS, ("", "")),
@@ -98,7 +100,7 @@ def test_a_redacted_snapshot_has_no_planted_secret(tmp_path, capsys):
             (schema.ALLOC_RESULTS, "a"),
             (schema.RUNS, "r"),
             (schema.RUN_SEGMENTS, 1),
-            (schema.RELEASES, "r"),
+            (RELEASES, "r"),
             (schema.SERVICES, None),
             (schema.SERVICE_DETAILS, None),
             (schema.HOST_VOLUMES, None),

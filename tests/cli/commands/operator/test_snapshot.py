@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -40,7 +41,7 @@ def key() -> RootKey:
 
 
 def saved(directory: Path, key: RootKey, *extra_args: commands.Command) -> Path:
-    store = StateStore()
+    store = StateStore(SCHEMA)
     machine = StateMachine(store)
     for number, name in enumerate(("web", "db"), 1):
         group = TaskGroup(name="group", count=1)
@@ -114,7 +115,7 @@ def test_redact_removes_only_key_material(
     left = _state(path)
     assert not any(secret in left for secret in secrets)
     with path.open("rb") as file:
-        contents = archive.read(file)
+        contents = archive.read(file, SCHEMA)
     assert contents.redacted
     assert contents.sha256 == hashlib.sha256(left).hexdigest()
     snapshot = archive.state_of(contents)
@@ -148,7 +149,7 @@ def test_cluster_credentials_are_hidden_and_redacted(
 
 
 def _state(path: Path) -> bytes:
-    with path.open("rb") as file, archive.read(file).state as state:
+    with path.open("rb") as file, archive.read(file, SCHEMA).state as state:
         return state.read()
 
 

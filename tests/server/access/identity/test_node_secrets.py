@@ -2,6 +2,7 @@
 
 from unittest.mock import Mock
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.cluster.trust import TrustState
 from nomadpy.pki.keyring import Keyring
 from nomadpy.server.access.identity.authenticate import Authenticator
@@ -16,7 +17,7 @@ async def test_only_a_later_ca_rotation_or_server_revocation_invalidates_a_secre
         before_ca = await world.node("n0")
         await bootstrap_ca(world)
         after_ca = await world.node("n1")
-        store = StateStore()
+        store = StateStore(SCHEMA)
         store.replace(world.state)
     core = Mock(snapshot=store.snapshot)
     core.clock.now_ns.return_value = 0

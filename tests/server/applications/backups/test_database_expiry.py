@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.cluster.backups import BackupItem, ClusterBackupPolicy
 from nomadpy.server.applications.backups import earlier_databases
 from nomadpy.server.applications.backups.keeper import BackupKeeper
@@ -24,7 +25,7 @@ async def test_earlier_backups_expire_only_while_the_policys_current_ones_work(
         policy=ClusterBackupPolicy(),
         items=[BackupItem(kind="state"), item],
         databases={item.key: {}},
-        state=StateStore().snapshot(),
+        state=StateStore(SCHEMA).snapshot(),
         now_ns=0,
     )
     services, expire = Mock(), AsyncMock()

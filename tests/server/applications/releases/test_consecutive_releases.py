@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from nomadpy.state.tables.releases import of_stack
+from nomadpy.feature_state.releases.releases import of_stack
 from tests.support.server.release_site import application, site
 
 

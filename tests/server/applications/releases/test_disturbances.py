@@ -6,6 +6,7 @@ import contextlib
 import pytest
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.releases import newest
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import TaskState, alloc_index
 from nomadpy.models.calls import JobScale, NodeDrainWrite
@@ -21,7 +22,6 @@ from nomadpy.models.nodes.dependencies import (
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.rpc.methods import jobs, nodes
 from nomadpy.server.applications.releases.disturbances import stopped_service
-from nomadpy.state.tables.releases import newest
 from tests.support.server.network_world import PLUGINS
 from tests.support.server.release_site import application, site
 from tests.support.server.release_world import App, service, stack, web

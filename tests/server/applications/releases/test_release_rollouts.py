@@ -5,13 +5,13 @@ import contextlib
 
 import pytest
 
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.fsm.commands import NodeSuspicion
 from nomadpy.models.calls import JobDeregister, JobScale
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.rpc.methods import jobs, releases
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, PermissionDeniedError
 from nomadpy.server.applications.releases.node_queries import NodeQueries
-from nomadpy.state.schema import RELEASES
 from tests.support.real_cluster import on_node
 from tests.support.server import release_world
 from tests.support.server.acl_world import Operator, managed

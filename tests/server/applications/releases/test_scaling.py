@@ -2,11 +2,11 @@
 
 import pytest
 
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.calls import JobScale
 from nomadpy.models.stacks.calls import ReleaseScale
 from nomadpy.rpc.methods import jobs, releases
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.state.schema import RELEASES
 from tests.support.server.release_world import migration, service, stack, web
 from tests.support.server.server_world import body, job
 

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from nomadpy.feature_state.releases.releases import newest
 from nomadpy.models.calls import JobEvaluate
 from nomadpy.models.jobs.service import UNVERIFIED
 from nomadpy.rpc.methods import deployments, jobs
 from nomadpy.server.applications.releases.pages import moved_urls
-from nomadpy.state.tables.releases import newest
 from tests.support.server.release_site import config_of, site, web
 from tests.support.server.release_world import service
 from tests.support.server.server_world import SECOND

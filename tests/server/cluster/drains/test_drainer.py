@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.commands import AllocTransition
 from nomadpy.models.allocations.allocation import (
     Allocation,
@@ -39,7 +40,7 @@ class State:
     """A state built row by row."""
 
     def __init__(self) -> None:
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.rows: list[tuple[Any, Any, Any]] = []
         self.number = 0
 

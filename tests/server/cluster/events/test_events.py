@@ -1,12 +1,14 @@
 """The events that each command emits, and the secrets that they omit."""
 
-import typing
 from base64 import b64encode
 
 import msgspec
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.releases.commands import ReleasesDelete, ReleaseWrite
 from nomadpy.fsm import commands as c
+from nomadpy.fsm.codec import commands_of
 from nomadpy.models.access.auth_method import (
     AssertionKey,
     AuthMethod,
@@ -290,8 +292,8 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.KVReseal), ""),
     (sample_command(c.ClusterSettingsWrite), ""),
     (sample_command(c.RunStart), "JobRegistered: Job/etl/dispatch-1 Evaluation/e9"),
-    (sample_command(c.ReleaseWrite), "JobRegistered: Job/shop-web"),
-    (sample_command(c.ReleasesDelete), ""),
+    (sample_command(ReleaseWrite), "JobRegistered: Job/shop-web"),
+    (sample_command(ReleasesDelete), ""),
     (sample_command(c.RunCancel), ""),
     (sample_command(c.RunsCancel), ""),
     (sample_command(c.WarmRunStart), ""),
@@ -385,8 +387,8 @@ def test_command_emits_the_expected_events(command: c.Command, expected: str) ->
 def test_every_command_has_an_expectation() -> None:
     tested = {type(command) for command, _ in EXPECTED}
     # A restore replaces the whole state: test_event_stream.py.
-    assert set(typing.get_args(c.Command)) - tested == {c.Restore}
-    assert set(TYPES) <= {kind.__name__ for kind in typing.get_args(c.Command)}
+    assert set(commands_of(SCHEMA)) - tested == {c.Restore}
+    assert set(TYPES) <= {kind.__name__ for kind in commands_of(SCHEMA)}
 
 
 def test_no_event_shows_a_secret() -> None:

@@ -14,6 +14,7 @@ from nomadpy.backups.encryption import (
     new_key,
     recipient_of,
 )
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.calls import Read, Write
 from nomadpy.models.cluster.backup_calls import BackupWrite
 from nomadpy.models.cluster.backups import BackupChange, EncryptionKeys
@@ -51,7 +52,7 @@ async def save(world, **flags):
 
 def opens(key, data):
     try:
-        read_encrypted(io.BytesIO(data), BackupKeys(Path("test"), key)).state.close()
+        read_encrypted(io.BytesIO(data), BackupKeys(Path("test"), key), SCHEMA).state.close()
     except WrongKeyError:
         return False
     return True

@@ -4,6 +4,7 @@ import hashlib
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -16,7 +17,7 @@ from nomadpy.state.tables import acl
 
 class Cluster:
     def __init__(self, cluster_id="one", log_format=16):
-        self.store = StateStore()
+        self.store = StateStore(SCHEMA)
         self.machine = StateMachine(self.store)
         self.run(c.ClusterMetadataSet(cluster_id=cluster_id, log_format=log_format))
 

@@ -8,6 +8,7 @@ from typing import IO
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.calls import Write
 from nomadpy.rpc.methods import operator
 from nomadpy.runtime.errors import CorruptionError
@@ -111,9 +112,9 @@ async def test_a_snapshot_that_does_not_read_back_leaves_no_file(tmp_path: Path)
         meta = archive.Meta(id="x", index=snapshot.index, term=1)
         chunks = list(persist.write(snapshot))
         with pytest.raises(CorruptionError):
-            directory.write(meta, 1_795_393_293_000_000_000, chunks[:-1])
+            directory.write(meta, 1_795_393_293_000_000_000, chunks[:-1], SCHEMA)
         assert not list(tmp_path.iterdir())
-        path = directory.write(meta, 1_795_393_293_000_000_000, chunks)
+        path = directory.write(meta, 1_795_393_293_000_000_000, chunks, SCHEMA)
         assert path.name == f"nomad-20261123T002133.000Z-{snapshot.index}.snap"
         assert directory.newest() == (1_795_393_293_000, path)
 
@@ -139,15 +140,15 @@ async def test_verification_bypasses_the_page_cache(
         done.append(("forgotten", os.fstat(descriptor).st_ino))
         advise(descriptor, offset, length, advice)
 
-    def recording_read(file: IO[bytes]) -> archive.Contents:
+    def recording_read(file: IO[bytes], *args) -> archive.Contents:
         done.append(("read", os.fstat(file.fileno()).st_ino))
-        return read(file)
+        return read(file, *args)
 
     monkeypatch.setattr(os, "posix_fadvise", recording_advise)
     monkeypatch.setattr(archive, "read", recording_read)
-    state = StateStore().snapshot()
+    state = StateStore(SCHEMA).snapshot()
     meta = archive.Meta(id="1", index=state.index, term=1)
-    path = SnapshotFolder(str(tmp_path), "nomad").write(meta, 10**18, persist.write(state))
+    path = SnapshotFolder(str(tmp_path), "nomad").write(meta, 10**18, persist.write(state), SCHEMA)
     inode = path.stat().st_ino
     assert done == [("forgotten", inode), ("read", inode)]
 

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 import msgspec
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.calls import Read, Write
 from nomadpy.models.envelope import QueryOptions
@@ -50,7 +51,7 @@ async def test_a_restore_brings_the_saved_state_back_on_every_server() -> None:
         await world.register(job("kept"))
         await world.settled()
         data = await save(world)
-        saved = archive.read(io.BytesIO(data))
+        saved = archive.read(io.BytesIO(data), SCHEMA)
         assert saved.counts["jobs"] == 1
         await world.register(job("lost"))
         await world.settled()
@@ -182,7 +183,7 @@ async def test_second_restore_supersedes_the_first() -> None:
 async def test_a_redacted_snapshot_is_not_restored() -> None:
     async with running(1) as world:
         data = await save(world)
-        contents = archive.read(io.BytesIO(data))
+        contents = archive.read(io.BytesIO(data), SCHEMA)
         redacted = io.BytesIO()
         bare = archive.without_secrets(archive.state_of(contents))
         archive.write(redacted, contents.meta, persist.write(bare))
@@ -195,7 +196,7 @@ async def test_a_redacted_snapshot_is_not_restored() -> None:
 async def test_a_snapshot_of_a_newer_log_format_does_not_finalize_an_upgrade() -> None:
     async with running() as world:
         data = await save(world)
-    assert archive.read(io.BytesIO(data)).log_format == HIGHEST
+    assert archive.read(io.BytesIO(data), SCHEMA).log_format == HIGHEST
     async with running(log_formats=(1, HIGHEST - 1)) as world:
         world.leader.server.core.common_format = lambda: HIGHEST
         with pytest.raises(InvalidRequestError, match="nomadpy cluster finalize"):

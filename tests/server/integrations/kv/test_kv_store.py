@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import calls
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.rpc.methods import keyring, kv, namespaces, quotas
@@ -45,7 +46,9 @@ async def test_values_are_not_in_snapshots_or_remembered_results():
         saved = b"".join(store.world.leader.state_machine.snapshot()())
         assert b"remembered" in saved
         assert SECRET not in saved
-        redacted = persist.read(persist.write(archive.without_secrets(store.world.state))).snapshot
+        redacted = persist.read(
+            persist.write(archive.without_secrets(store.world.state)), SCHEMA
+        ).snapshot
         assert not any(key.wrapped or key.data_key for key in redacted.root_keys())
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.resources import (
@@ -38,7 +39,7 @@ def addresses(
         allocated_resources=AllocatedResources(shared=AllocatedSharedResources(ports=ports)),
         network_status=AllocNetworkStatus(address=address) if reported else None,
     )
-    store = StateStore()
+    store = StateStore(SCHEMA)
     with store.transaction(2, 0, "test") as tx:
         tx.put(schema.ALLOCS, "a", alloc)
         attributes = {

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from nomadpy.agent.overlay import plan
 from nomadpy.agent.overlay.membership import WIREGUARD, Member
 from nomadpy.agent.overlay.peers import PeerTable
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.network.overlay import ClusterNetwork, Endpoint
@@ -123,7 +124,7 @@ async def test_a_node_that_saw_another_history_is_answered_immediately():
 
 
 def cluster_of(count, store=None, start=0):
-    store = store or StateStore()
+    store = store or StateStore(SCHEMA)
     with store.transaction(store.snapshot().index + 1, 0, "test") as tx:
         if not start:
             node_subnets.configure(tx, ClusterNetwork(enabled=True), 0)

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.calls import JobDispatch
@@ -149,7 +150,7 @@ class Site:
         return self.reply
 
 
-GROUP = Group(Job(id="web"), TaskGroup(name="g"), StateStore().snapshot(), ())
+GROUP = Group(Job(id="web"), TaskGroup(name="g"), StateStore(SCHEMA).snapshot(), ())
 
 
 async def document(site: Site, query: str) -> Measurement:
@@ -230,6 +231,6 @@ async def test_startup_cpu_is_not_measured(query, ages_s, expected):
         )
         for number, age_s in enumerate(ages_s)
     )
-    group = Group(Job(), TaskGroup(), StateStore().snapshot(), allocs)
+    group = Group(Job(), TaskGroup(), StateStore(SCHEMA).snapshot(), allocs)
     check = Check(name="load", query=query, strategy=PassThrough())
     assert await AllocationUse(Nodes())(group, check, read_query("nomad-apm", query)) == expected

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import (
     ReplicaGeneration,
@@ -34,7 +35,7 @@ class TwoNodes:
         async with storage() as s:
             await s.create()
             self.target_id = (await add_node(s, "n2")).id
-            self.store = StateStore()
+            self.store = StateStore(SCHEMA)
             self.store.replace(s.world.state)
             self.volume = replace(s.volume, replication=POLICY)
         self.now_ns = self.volume.create_time + 3600 * SECOND

@@ -3,6 +3,7 @@
 import pytest
 
 from nomadpy.daemon.gauges.alerts import _replica_age_s
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.commands import VolumeReplicasWrite
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeTaskReply
@@ -90,7 +91,7 @@ async def test_a_stacks_scattered_replicas_join_unless_no_node_takes_them_all():
     async with storage() as s:
         n2, n3 = await add_node(s, "n2"), await add_node(s, "n3")
         rows, uploads = volumes = await stack_volumes(s, 2)
-        store = StateStore()
+        store = StateStore(SCHEMA)
         store.replace(s.world.state)
 
     def add_replica(volume, node, time=0, **fields):

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import gotime
 from nomadpy.models.allocations.history import history_key
 from nomadpy.models.allocations.outcome import OUTPUTS_REJECTED
@@ -65,7 +66,7 @@ async def test_the_evidence_survives_a_snapshot():
         fleet = await Fleet.of(world, 2, {"n0"})
         await world.register(work(cpu=1000, group=ONE_RETRY))
         await fleet.finish(await fleet.submit(12))
-        restored = persist.read(persist.write(world.state)).snapshot
+        restored = persist.read(persist.write(world.state), SCHEMA).snapshot
         key = ("default", "work", "group")
         assert list(streaks(restored, key, now_ns(world))) == [fleet.nodes[0].id]
 

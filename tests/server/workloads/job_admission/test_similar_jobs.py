@@ -2,6 +2,7 @@
 
 import pytest
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import calls
 from nomadpy.models.access.acl import JobACL
 from nomadpy.rpc.methods import jobs
@@ -26,7 +27,7 @@ NAMES += [("has space", "g"), ("h", "nul\0"), ("i", ""), ("j", None), ("k", 7), 
 
 
 def outcomes(group, similar):
-    snapshot, entropy = StateStore().snapshot(), SeededEntropy(1)
+    snapshot, entropy = StateStore(SCHEMA).snapshot(), SeededEntropy(1)
     for job_id, name in NAMES:
         raw = job(job_id) | {"Name": name}
         raw["TaskGroups"][0].update(group)
@@ -57,7 +58,7 @@ def test_jobs_and_errors_are_the_same_as_without_reuse(group):
 
 
 def test_the_canonical_form_is_reused_once_two_jobs_agree():
-    snapshot, similar = StateStore().snapshot(), SimilarJobs()
+    snapshot, similar = StateStore(SCHEMA).snapshot(), SimilarJobs()
     _, second, third = (
         admission.admit(job(name), SETTINGS, snapshot, similar=similar, rules=RULES).job
         for name in "abc"

@@ -1,5 +1,6 @@
 """Plans are packed in the log once every server supports it, and give the same state on all servers."""
 
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.codec import decode_entry
 from nomadpy.fsm.commands import Command, PackedPlans, PlanResults
 from nomadpy.raft.pysyncobj_seam import REGULAR
@@ -9,7 +10,7 @@ from tests.support.server.server_world import World, job, running
 def logged_plans(world: World) -> list[Command]:
     """The entries with plans, as the leader has them on its disk."""
     commands = [
-        decode_entry(data[1:]).command
+        decode_entry(data[1:], SCHEMA).command
         for data, _index, _term in world.leader.raft.journal.entries
         if data[0] == REGULAR
     ]

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.release_trials import JobTrial, Trials, trials_of
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.ingress import Route
@@ -39,7 +40,6 @@ from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.extensions import Hold
 from nomadpy.server.workloads.deployments.progress import is_healthy
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.release_trials import JobTrial, Trials, trials_of
 
 _CHECKED_INSTANCES = 3
 _RECHECK_S = 1.0

@@ -2,11 +2,12 @@
 
 from msgspec.structs import replace
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.releases import commands, releases
+from nomadpy.feature_state.releases.schema import RELEASES
+from nomadpy.fsm.commands import VariableSet
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.schema import RELEASES
-from nomadpy.state.tables import jobs, releases, variables
+from nomadpy.state.tables import jobs, variables
 
 
 def apply_release_write(tx: Transaction, c: commands.ReleaseWrite) -> object:
@@ -44,7 +45,7 @@ def apply_releases_delete(tx: Transaction, c: commands.ReleasesDelete) -> None:
         tx.delete(RELEASES, release_id)
 
 
-def _store_record(tx: Transaction, record: commands.VariableSet) -> str:
+def _store_record(tx: Transaction, record: VariableSet) -> str:
     """Return a lasting problem, such as a full quota, which must not stop a rollback."""
     try:
         written = variables.store(tx, record.namespace, record.path, record.sealed, cas=record.cas)

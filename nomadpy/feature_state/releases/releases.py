@@ -2,12 +2,12 @@
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.stacks.history import DEPLOYED, FAILED, MAX_RELEASES, SUBMITTED, SUPERSEDED
 from nomadpy.models.stacks.release import ReleaseFailure, StackRelease, StoredRelease
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import RELEASES
 
 _KEPT_ATTEMPTS = 3
 """A command may still be reading the result of an attempt that a later one with the same number has replaced."""

@@ -2,13 +2,13 @@
 
 from typing import NamedTuple
 
+from nomadpy.feature_state.releases import releases
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.stacks.release import ServiceRollout, StackRelease, StoredRelease
 from nomadpy.models.stacks.trial import Trial
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import releases
 
 
 class JobTrial(NamedTuple):

@@ -1,0 +1,1 @@
+"""The state of stacks and their releases."""
