@@ -106,8 +106,9 @@ COMMANDS: dict[str, Entry] = {
     "cluster recover": Entry("cluster.remote.commands", "recover", "Recover from a lost quorum"),
     "cluster remove": Entry("cluster.remote.commands", "remove", "Drain and uninstall a host"),
     "cluster reboot": Entry("cluster.remote.commands", "reboot", "Reboot hosts one at a time"),
-    "cluster repair": Entry(
-        "cluster.remote.commands", "repair", "Repair hosts after a distribution upgrade"
+    "cluster repair": Entry("cluster.remote.commands", "repair", "Reinstall a damaged host"),
+    "cluster download": Entry(
+        "cluster.remote.commands", "download", "Download the runtime for offline hosts"
     ),
     "cluster replace": Entry("cluster.remote.commands", "replace", "Replace a dead host"),
     "cluster upgrade": Entry("cluster.remote.commands", "upgrade", "Upgrade hosts over SSH"),

@@ -1,6 +1,8 @@
 """Check that a host can run an agent. These checks need no running agent, so `cluster init` and `join` use them too."""
 
 import contextlib
+import datetime
+import platform
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,13 +14,15 @@ from nomadpy.config.model import Config
 from nomadpy.doctor import disks, firewall, network, runtimes
 from nomadpy.doctor.findings import Finding
 from nomadpy.runtime import libc
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.files import presence
 from nomadpy.runtime.files.data_dir_lock import LOCK_FILE, is_locked
 from nomadpy.runtime.programs import replaced_files
-from nomadpy.runtime.python_versions import SUPPORTED
 
 MIN_FREE_BYTES = disks.MIN_FREE_BYTES
 LOW_FREE_BYTES = disks.LOW_FREE_BYTES
 check_disk = disks.check_disk
+_RUNTIME_AGE_DAYS = 180
 _TIME_ERROR = 5
 """What adjtimex(2) returns while no time daemon disciplines the clock."""
 
@@ -26,7 +30,8 @@ _TIME_ERROR = 5
 def check_host(host: HostNetwork) -> list[Finding]:
     """Run every host check that applies to the configured roles."""
     config = host.config
-    findings = [check_python(sys.version_info[:2])]
+    today = datetime.datetime.fromtimestamp(SystemClock().now_ns() / 1e9, datetime.UTC).date()
+    findings = [check_python(Path(sys.base_prefix), today)]
     if config.client.enabled:
         findings += runtimes.check_runtimes(config)
         if is_noexec(alloc_dir := config.client.alloc_dir):
@@ -55,13 +60,16 @@ def check_updates(config: Config) -> Iterator[Finding]:
             yield Finding("updates", "warn", f"keepalived runs an outdated {files[0]}", fix)
 
 
-def check_python(version: tuple[int, ...]) -> Finding:
-    """Check the interpreter's major and minor version."""
-    name, oldest, newest = (".".join(map(str, v)) for v in (version, SUPPORTED[0], SUPPORTED[-1]))
-    if version in SUPPORTED:
-        return Finding("python", "ok", f"Python {name}")
-    fix = f"Install nomadpy with Python {oldest} to {newest}."
-    return Finding("python", "warn", f"nomadpy is not tested on Python {name}", fix)
+def check_python(prefix: Path, today: datetime.date) -> Finding:
+    """Check the age of the runtime in `prefix`, if setup has installed it. The distribution does not update it."""
+    name, marker = f"Python {platform.python_version()}", prefix / ".complete"
+    if not presence.is_file(marker):
+        return Finding("python", "ok", name)
+    locked_on = datetime.date.fromisoformat(marker.read_text())
+    if (today - locked_on).days <= _RUNTIME_AGE_DAYS:
+        return Finding("python", "ok", f"{name}, from {locked_on}")
+    message = f"{name} and its OpenSSL have had no security fixes since {locked_on}"
+    return Finding("python", "warn", message, "Upgrade nomadpy, which brings its own Python.")
 
 
 def check_clock(state: int) -> Finding:

@@ -4,6 +4,7 @@ One connection serves a whole command, so the user logs in once. The remote comm
 secrets all travel on standard input.
 """
 
+import base64
 import collections
 import contextlib
 import getpass
@@ -16,7 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -24,11 +25,11 @@ import msgspec
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import Login, ssh_configuration
 from nomadpy.provisioning import host
+from nomadpy.provisioning.host import layers
 from nomadpy.provisioning.host.process import Detail
 from nomadpy.provisioning.progress import LOGGED
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
-from nomadpy.runtime.python_versions import RANGE, SUPPORTED
 
 _OPTIONS = (
     "-T",
@@ -45,20 +46,22 @@ _RECONNECT_DELAYS_S = (1, 5, 15)
 _MAX_LINE_BYTES = 1 << 20
 _CHUNK_BYTES = 256 << 10
 _READY, _PASSWORD = "nomadpy-is-ready", "nomadpy-needs-password"
+_NO_PYTHON, _SEND = "nomadpy-needs-python", "nomadpy-awaits-archive"
 _DESTINATION = re.compile(
     r"(?:ssh://)?(?:(?P<user>\w[\w.@+\\-]{0,127})@)?"
     r"(?:(?P<host>\w[\w.-]{0,252}|\[[\da-fA-F:.]{2,45}\])(?P<port>:\d{1,5})?|(?P<ipv6>(?=.*:.*:)[\da-fA-F:.]{2,45}))",
     re.ASCII,
 )
-_PYTHONS = " ".join(f"python{major}.{minor}" for major, minor in reversed(SUPPORTED))
-_START = f'import json, sys; print("{_READY}", flush=True); exec(json.loads(sys.stdin.readline()))'
+_START = f'import json, sys; print("{_READY}", flush=True); exec(json.loads(sys.stdin.buffer.readline()))'
+_GET_PYTHON = (
+    f'echo "{_NO_PYTHON} $(uname -m)"; read -r script; eval "$(echo "$script" | base64 -d)"'
+)
 _SHELL = (
-    f"exec 2>&1; for python in /usr/bin/python3 python3 {_PYTHONS}; do "
-    f'if $python -I -c "import sys; sys.exit(sys.version_info[:2] not in {SUPPORTED})" 2>/dev/null; then '
-    f'set -- "$(command -v $python)" -I -c {shlex.quote(_START)}; '
-    f'[ "$(id -u)" = 0 ] || set -- sudo -H -S -p "$(printf "{_PASSWORD}\\n ")" "$@"; '
-    'exec "$@"; fi; done; '
-    f'echo "Python {RANGE} is missing. Install one of those versions. On Debian 12 or Ubuntu 24.04, run: apt-get install python3"; exit 1'
+    f"exec 2>&1; set -- sh -c {shlex.quote(_GET_PYTHON)}; "
+    f"for python in /usr/bin/python3 python3 /opt/nomadpy/bin/python {layers.RUNTIMES}/*/bin/python; do "
+    'if $python -IBc "import ssl, sys; sys.exit(sys.version_info < (3, 11))" 2>/dev/null; then '
+    f'set -- "$(command -v $python)" -I -c {shlex.quote(_START)}; break; fi; done; '
+    f'[ "$(id -u)" = 0 ] || set -- sudo -H -S -p "$(printf "{_PASSWORD}\n ")" "$@"; exec "$@"'
 )
 _LOADER = """
 package = sys.modules[{package!r}] = type(sys)({package!r})
@@ -66,7 +69,6 @@ for name, source in {sources!r}.items():
     module = type(sys)(package.__name__ + "." + name)
     sys.modules[module.__name__] = vars(package)[name] = module
     exec(compile(source, name + ".py", "exec"), vars(module))
-package.serve.main()
 """
 
 
@@ -88,6 +90,25 @@ def host_source(module: str) -> str:
     return Path(host.__file__).with_name(f"{module}.py").read_text("utf-8")
 
 
+def host_program(call: str) -> str:
+    """Return a script that loads the `host` package from its own text, and then calls one of its functions."""
+    sources = {name: host_source(name) for name in host.MODULES}
+    return _LOADER.format(package=host.__name__, sources=sources) + f"package.{call}\n"
+
+
+def unpack_script() -> str:
+    """Return the shell function that unpacks a layer."""
+    return Path(host.__file__).with_name("unpack.sh").read_text("utf-8")
+
+
+class FirstPython(NamedTuple):
+    """Where a host that has no Python gets it: from an archive of the layer, or else from a channel."""
+
+    layer: layers.Layer
+    archive: bytes = b""
+    channel: str = ""
+
+
 class Session:
     """A connection to one host, which opens on first use and again if it drops."""
 
@@ -102,6 +123,7 @@ class Session:
         self._password: str | None = None
         self._may_reconnect = False
         self._is_closed = False
+        self._machine_without_python: str | None = None
 
     def report(self, text: str) -> None:
         """Print progress under this host's name, except for that of transfers."""
@@ -113,6 +135,12 @@ class Session:
     def prompting(self) -> contextlib.AbstractContextManager[None]:
         """Return the context for a block in which ssh or sudo may prompt."""
         return contextlib.nullcontext()
+
+    def first_python(self, machine: str) -> FirstPython:
+        """Return the Python for a host of this architecture that has none. Raises CliError."""
+        raise CliError(
+            f"{self.destination} ({machine}) has no Python, and nomadpy is not installed."
+        )
 
     def log_in(self) -> None:
         """Open the connection now, with any prompts that it needs. Raises CliError."""
@@ -164,13 +192,19 @@ class Session:
             process.terminate()
             _reap(process)
 
-    def _exchange(self, request: object) -> Any:
+    def _exchange(self, request: dict[str, Any]) -> Any:
         if self._is_closed:
             raise CliError(f"The connection to {self.destination} is closed.")
         if (process := self._process) is None:
             with self.prompting():
                 process = self._connect()
-        _write(process, json.dumps(request, default=msgspec.to_builtins), self.report)
+        if self._machine_without_python is not None:
+            self._provide_python(process, self._machine_without_python)
+        arguments = dict(request["arguments"])
+        content = arguments.pop("content", None)
+        request = request | {"arguments": arguments, "content_bytes": content and len(content)}
+        _write_line(process, json.dumps(request, default=msgspec.to_builtins))
+        _write(process, content or b"", self.report)
         while True:
             line = self._read(process)
             try:
@@ -222,17 +256,43 @@ class Session:
                 f"Cannot run ssh: {error.strerror}. Install the OpenSSH client."
             ) from error
         remembered = self._password
-        while not (line := self._read(process)).endswith(_READY):
+        while not (line := self._read(process)).endswith(_READY) and _NO_PYTHON not in line:
             if line.endswith(_PASSWORD):
                 self._password, remembered = remembered or self._prompt(), None
-                _write(process, self._password)
+                _write_line(process, self._password)
             else:
                 self._other_output.append(line)
         self._other_output.clear()
         self._may_reconnect = True
-        sources = {name: host_source(name) for name in host.MODULES}
-        _write(process, json.dumps(_LOADER.format(package=host.__name__, sources=sources)))
+        if line.endswith(_READY):
+            self._start_serving(process)
+        else:
+            # Logins run one at a time, so the download waits for the first operation.
+            self._machine_without_python = line.rpartition(" ")[2]
         return process
+
+    def _start_serving(self, process: subprocess.Popen[bytes]) -> None:
+        self._machine_without_python = None
+        _write_line(process, json.dumps(host_program("serve.main()")))
+
+    def _provide_python(self, process: subprocess.Popen[bytes], machine: str) -> None:
+        layer, archive, channel = self.first_python(machine)
+        directory = layers.RUNTIMES / layer.name
+        self.report(f"This host has no usable Python. Installing ours in {directory}")
+        unpack = shlex.join(["unpack", str(directory), channel, layer.packages])
+        if archive:
+            unpack = f"echo {_SEND}; head -c {len(archive)} | unpack {directory}"
+        start = shlex.join([f"{directory}/bin/python", "-I", "-c", _START])
+        advice = "" if archive else f"echo {shlex.quote(layers.OFFLINE_ADVICE)}; "
+        # Inside `if` or before `&&`, the function would ignore its `set -e`.
+        script = f"{unpack_script()}\n{unpack}\n[ $? != 0 ] || exec {start}; {advice}exit 1"
+        _write_line(process, base64.b64encode(script.encode()).decode())
+        while not (line := self._read(process)).endswith(_READY):
+            if line == _SEND:
+                _write(process, archive, self.report)
+            else:
+                self._other_output.append(line)
+        self._start_serving(process)
 
     def _prompt(self) -> str:
         if not sys.stdin.isatty():
@@ -254,12 +314,14 @@ class Session:
         )
 
 
+def _write_line(process: subprocess.Popen[bytes], line: str) -> None:
+    _write(process, f"{line}\n".encode())
+
+
 def _write(
-    process: subprocess.Popen[bytes], line: str, report: Callable[[str], None] | None = None
+    process: subprocess.Popen[bytes], data: bytes, report: Callable[[str], None] | None = None
 ) -> None:
-    """report: gets the progress of a long line."""
     assert process.stdin is not None
-    data = f"{line}\n".encode()
     with contextlib.suppress(BrokenPipeError):  # The next read reports why ssh exited.
         for offset in range(0, len(data), _CHUNK_BYTES):
             if report and offset:

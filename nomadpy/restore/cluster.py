@@ -112,7 +112,7 @@ def make_plan(
         own = dataclasses.replace(
             options, settings=HostSettings(role.is_server, bool(role.profile))
         )
-        setups.append(plan_setup(own, host, version, f"Become a {role}"))
+        setups.append(plan_setup(own, host, version, f"Become a {role}", is_server=role.is_server))
         identity = HostSettings(node="" if name == host.hostname else name, advertise=address)
         flags.append(role.flags + identity.flags)
     warnings = [
@@ -205,7 +205,7 @@ class ClusterRestore(Operation[RestoreOptions]):
         return check
 
     def _set_up_hosts(self, plan: RestorePlan) -> Client:
-        environments = prepare_hosts(self.hosts, plan.setups, self._bundle)
+        environments = prepare_hosts(self.hosts, plan.setups, self._bundle, needs_policies=False)
         first, *others = self._hosts
         flags = self._claim(plan, first, self._snapshot)
         self._save()

@@ -1,5 +1,6 @@
 """Each check notices the problem it is for, and says how to fix it."""
 
+import datetime
 import json
 import socket
 from pathlib import Path
@@ -17,6 +18,7 @@ from nomadpy.doctor import cluster, firewall, host, network, runtimes, settings
 from nomadpy.models.calls import ServerAddress
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
+from nomadpy.provisioning.host import layers
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 from tests.support.cli.faking import fake_agent, run
@@ -59,9 +61,15 @@ def test_disk_space_is_judged_by_size_and_by_share(used, free, status):
     assert host.check_disk("/d", used=used * GIB, free=free * GIB, max_percent=95).status == status
 
 
-def test_an_unsynchronized_clock_and_an_untested_python_are_warnings():
+def test_an_unsynchronized_clock_is_a_warning():
     assert [host.check_clock(state).status for state in (0, 5, -1)] == ["ok", "warn", "skip"]
-    assert [host.check_python(version).status for version in ((3, 13), (3, 99))] == ["ok", "warn"]
+
+
+def test_a_runtime_that_is_half_a_year_old_is_a_warning(tmp_path):
+    days = [datetime.date(2027, 6, 30), datetime.date(2027, 7, 1)]
+    assert [host.check_python(tmp_path, day).status for day in days] == ["ok", "ok"]
+    (tmp_path / layers.COMPLETE).write_text("2027-01-01")
+    assert [host.check_python(tmp_path, day).status for day in days] == ["ok", "warn"]
 
 
 def test_advertising_the_docker_bridge_is_a_warning():

@@ -1,6 +1,9 @@
 """The README's `uv tool install .` gives a CLI that sets up a host over SSH, without the checkout."""
 
+import os
 import shutil
+import sys
+from pathlib import Path
 
 import pytest
 from jepsen_style.lab.lab import running_lab
@@ -19,14 +22,25 @@ def tool():
         directory.chmod(0o755)
         checkout = repository(directory)
         places = {"UV_TOOL_DIR": f"{directory}/tools", "UV_TOOL_BIN_DIR": f"{directory}/bin"}
-        run(uv(), "tool", "install", "--python", "/usr/bin/python3", ".", cwd=checkout, **places)
+        run(
+            uv(),
+            "tool",
+            "install",
+            "--python",
+            os.path.realpath(sys.executable),
+            ".",
+            cwd=checkout,
+            **places,
+        )
         shutil.rmtree(checkout)
         yield directory
 
 
 def test_a_tool_installation_sets_up_a_host(tool, tmp_path):
     with running_lab(tmp_path) as lab:
-        host = lab.add("laptop", number=2, read_only={str(tool): tool})
+        host = lab.add(
+            "laptop", number=2, read_only={str(tool): tool, sys.base_prefix: Path(sys.base_prefix)}
+        )
         host.run(f"ln -s {tool}/bin/nomadpy /usr/local/bin; chmod +x /root")
         laptop = Laptop(lab, "project", host)
         server = laptop.rent_server("h1")

@@ -10,7 +10,7 @@ import sys
 import zipfile
 from pathlib import Path
 
-from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.software.bundle import Bundle
 from tests.host import jobs
 from tests.host.checks import submit, unit, until_served, until_status
 from tests.host.guest import Guest

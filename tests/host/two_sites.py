@@ -13,7 +13,7 @@ from pathlib import Path
 from jepsen_style.lab.lab import on_each
 from jepsen_style.lab.providers import PROVIDERS, WEB_ONLY, running_site
 
-from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.software.bundle import Bundle
 from tests.host.guest import Guest
 from tests.support.drill.default_site import default_site
 from tests.support.drill.production_client import HOST_NAME, request

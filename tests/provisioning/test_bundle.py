@@ -1,13 +1,13 @@
 """Hosts get this copy of nomadpy and the locked dependencies, and never PyPI's unrelated package of the same name."""
 
+import io
 import re
 import subprocess
+import tarfile
 
 import pytest
-from packaging.requirements import Requirement
 
-from nomadpy.api_client.errors import CliError
-from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.software.bundle import Bundle
 from tests.support import locked_requirements
 from tests.support.locked_requirements import ROOT
 
@@ -17,7 +17,9 @@ BY_NAME = re.compile(
 
 
 def test_the_requirements_match_the_lock_file():
-    is_current = locked_requirements.FILE.read_text() == locked_requirements.exported()
+    is_current = all(
+        path.read_text() == text for path, text in locked_requirements.exported().items()
+    )
     assert is_current, "uv.lock has changed: run ./run apidocs"
 
 
@@ -54,28 +56,17 @@ def test_the_directory_name_depends_on_shipped_files_only(source):
     assert len({*ignored, name_with("a.py"), name_with("ui/dist/index.html")}) == 3
 
 
-def test_offline_hosts_get_pinned_dependencies_and_no_other_nomadpy(source):
-    (source / "nomadpy-9-py3-none-any.whl").touch()
-    with pytest.raises(CliError, match="no wheels of dependencies"):
-        Bundle(str(source), source)
-    (source / "idna-3-py3-none-any.whl").touch()
-    bundle = Bundle(str(source), source)
-    files = dict(bundle.files())
-    assert list(files) == [bundle.wheel, "requirements.txt", "idna-3-py3-none-any.whl"]
-    pins = [Requirement(line) for line in files["requirements.txt"].decode().splitlines()[1:]]
-    assert {str(pin.specifier)[:2] for pin in pins} == {"=="}
-    assert {pin.name for pin in pins} & {"aiohttp", "nomadpy"} == {"aiohttp"}
+def test_hosts_get_pysyncobj_from_this_installation(source):
+    with tarfile.open(fileobj=io.BytesIO(Bundle(root=source).archive())) as archive:
+        assert {"nomadpy/requirements.txt", "pysyncobj/syncobj.py"} <= set(archive.getnames())
 
 
-def test_unusable_wheels_are_rejected_before_anything_is_uploaded(source):
-    (source / "a.whl").symlink_to("target")
-    with pytest.raises(CliError, match=r"a\.whl is not a readable file"):
-        Bundle(str(source), source)
-    with (source / "target").open("w") as file:
-        file.truncate((100 << 20) + 1)
-    with pytest.raises(CliError, match=r"a\.whl is larger than 100 MiB"):
-        Bundle(str(source), source)
-    for number in range(500):
-        (source / f"{number}.whl").touch()
-    with pytest.raises(CliError, match="more than 500 wheels"):
-        Bundle(str(source), source)
+def test_a_saved_archive_has_bytecode_and_is_used_only_for_the_same_files(source):
+    def has_bytecode():
+        with tarfile.open(fileobj=io.BytesIO(Bundle(str(source), source).archive())) as archive:
+            return any(name.endswith(".pyc") for name in archive.getnames())
+
+    Bundle(root=source).save(source)
+    assert has_bytecode()
+    (source / "nomadpy/changed.py").touch()
+    assert not has_bytecode()

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from nomadpy.provisioning.host import agent, packages, switch, versions
+from nomadpy.provisioning.host import agent, layers, packages, switch, versions
 from nomadpy.provisioning.host.process import HostError
 from tests.support.cli.faking import fake_agent
 
 
 @pytest.fixture
 def root(tmp_path, monkeypatch):
-    for module in (agent, packages, switch, versions):
+    for module in (agent, layers, packages, switch, versions):
         for name, value in list(vars(module).items()):
             if isinstance(value, Path):
                 monkeypatch.setattr(module, name, tmp_path / value.relative_to("/"))
@@ -77,7 +77,7 @@ def test_a_repaired_agent_that_runs_but_fails_its_health_check_is_reported(root,
         (root / "agent.lock").write_text(str(process.pid))
         facts = {"data_dir": str(root), "local_url": os.environ["NOMAD_ADDR"]}
         with pytest.raises(HostError, match=r"not healthy .* no leader"):
-            switch.restart_rebuilt(print, facts, 0)
+            switch.await_healthy(print, facts, 0)
 
 
 def test_a_version_stays_while_a_process_runs_from_it(root):
@@ -91,6 +91,18 @@ def test_a_version_stays_while_a_process_runs_from_it(root):
         assert sorted(versions.VERSIONS.iterdir()) == [busy, previous, current]
     switch.confirm(print)
     assert sorted(versions.VERSIONS.iterdir()) == [previous, current]
+
+
+def test_a_layer_stays_while_a_version_needs_it(root):
+    for number, name in enumerate(("old", "shared", "shared")):
+        (site := environment(root / f"versions/{number}") / layers.SITE).mkdir(parents=True)
+        (layer := layers.RUNTIMES / name / layers.SITE).mkdir(parents=True, exist_ok=True)
+        (site / "nomadpy-python.pth").write_text(f"{layer}\n")
+    versions.select(root / "versions/2")
+    versions.prune(print)
+    assert [path.name for path in layers.RUNTIMES.iterdir()] == ["shared"]
+    versions.uninstall(print)
+    assert not root.exists()
 
 
 def test_uninstalling_keeps_the_operators_files(root):

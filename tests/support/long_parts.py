@@ -52,7 +52,7 @@ PARTS = {
     "drill-ui": "drill/test_ui_outages.py",
     "drill-recovery": "drill/test_restore.py drill/test_data_recovery.py drill/test_fenced_database.py",
     "drill-power": "drill/test_*power_cuts.py drill/test_lab.py",
-    "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py",
+    "drill-setup": "drill/test_providers.py drill/test_over_ssh.py drill/test_tool_install.py drill/test_runtime.py",
     "drill-production": "drill/test_production*.py drill/test_runbooks.py",
     "drill-upgrade": "drill/test_default_upgrade.py",
     "drill-hard-days": "drill/test_default_laptop.py drill/test_default_moving.py drill/test_default_quorum.py drill/test_default_recovery.py",

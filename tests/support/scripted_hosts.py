@@ -34,11 +34,9 @@ from nomadpy.runtime.clock import SystemClock
 BUNDLE = SimpleNamespace(
     version="2",
     name="2",
-    wheel="w",
-    is_offline=False,
     has_ui=True,
     has_manual=True,
-    files=lambda: [("w", b"")],
+    archive=lambda: b"w",
 )
 RECOVERY = RecoveryFile(
     cluster_id="c",

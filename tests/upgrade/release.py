@@ -1,4 +1,4 @@
-"""Set the version, build the source archive and the wheel, test both outside the checkout, and tag the release.
+"""Set the version, build the source archive and the wheel, test both outside the checkout, build the Debian packages, and tag the release.
 
 The work happens in a clone, so a failed or interrupted release leaves the checkout unchanged. Nothing is pushed or uploaded.
 """
@@ -10,12 +10,19 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import zipfile
 from pathlib import Path
 
 from tests.support.installed_package import CHECKOUT, check_package, scratch_directory, uv
 
 VERSION_FILE = "nomadpy/version.py"
 NOTES_FILE = "docs/reference/release-notes.md"
+_BUILD_DEBS = """
+import pathlib, sys
+from nomadpy.provisioning.software import locks, offline
+for machine in locks.MACHINES:
+    offline.build_debian_package(machine, *[pathlib.Path(sys.argv[1])] * 2)
+"""
 _RELEASE = re.compile(r'^RELEASE = "(.*)"$', re.MULTILINE)
 _SECTION = re.compile(r"^## (.*?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 
@@ -51,7 +58,18 @@ def build_and_test(clone, version):
         print(f"Installing {package.name} and running a job", flush=True)
         with scratch_directory() as directory:
             check_package(str(package), clone, directory, version)
-    return [wheel, archive]
+    return [wheel, archive, *build_debian_packages(wheel, clone / "dist")]
+
+
+def build_debian_packages(wheel, directory):
+    """They must have the wheel's files, so its own code builds them."""
+    print("Building the Debian packages", flush=True)
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(directory / "site")
+    subprocess.run(
+        [sys.executable, "-c", _BUILD_DEBS, directory], cwd=directory / "site", check=True
+    )
+    return sorted(directory.glob("*.deb"))
 
 
 def release(checkout, version, *, dry_run=False, build=build_and_test):

@@ -1,16 +1,15 @@
 """The code that runs as root on the host.
 
-It is sent over each SSH connection and runs before nomadpy is installed. Except for `describe`, these modules therefore
-import only the standard library and those that precede them in MODULES.
+It is sent over each SSH connection and runs before nomadpy is installed, on the host's own Python if it has one.
+Except for `describe`, these modules therefore import only the standard library and those that precede them in MODULES.
 """
 
 MODULES = (
     "files",
     "process",
     "packages",
-    "wheels",
+    "layers",
     "versions",
-    "interpreter",
     "firewall",
     "survey",
     "probes",
@@ -20,5 +19,6 @@ MODULES = (
     "power",
     "peers",
     "restore",
+    "debian",
     "serve",
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import socket
@@ -10,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from nomadpy.provisioning.host import files, interpreter, packages, survey, versions
+from nomadpy.provisioning.host import files, layers, packages, survey, versions
 from nomadpy.provisioning.host.process import HostError, Report, attempt, run, stream
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
@@ -42,7 +43,7 @@ def service() -> Service:
     for file in (*sorted(UNIT.parent.glob(f"{UNIT.name}.d/*.conf"), reverse=True), UNIT):
         if commands := EXEC_START.findall(file.read_text().replace("%%", "%")):
             program, arguments = (shlex.split(part.replace("\\\n", " ")) for part in commands[-1])
-            # An environment's interpreter is a link to the system's, but its script is a regular file.
+            # An environment's interpreter is a link to another directory, but its script is a regular file.
             path = Path(program[0])
             environment = (path if program[1:] else path.resolve()).parent.resolve().parent
             paths = re.findall(r"\0--?config[=\0]([^\0]+)", "\0" + "\0".join(arguments))
@@ -57,6 +58,7 @@ def service() -> Service:
 
 def inspect(_report: Report, script: str) -> dict[str, Any]:
     """Return facts about the host, without changing it. script: the source of the `describe` module."""
+    machine = {"hostname": socket.gethostname(), "machine": os.uname().machine}
     agent = leaving = json.loads(_REMOVAL.read_text()) if _REMOVAL.exists() else None
     if UNIT.exists():
         unit = service()
@@ -67,18 +69,19 @@ def inspect(_report: Report, script: str) -> dict[str, Any]:
                 run(*command, stdin=script, doing="reading the agent's configuration")
             )
         except HostError:
-            if interpreter.is_outdated(working) and interpreter.is_broken(working):
-                return {"hostname": socket.gethostname(), "has_lost_python": True}
+            if versions.is_damaged(working):
+                return machine | {"damaged_environment": str(working.resolve())}
             raise
         agent["environment"] = str(unit.environment)
         agent["config_dir"] = unit.config_paths[0]
     return {
-        "hostname": socket.gethostname(),
+        **machine,
         "has_systemd": Path("/run/systemd/system").is_dir(),
         "has_apt": packages.is_supported(),
         "missing_for_install": packages.missing_for_install(),
         "missing_for_client": packages.missing_for_client(),
         "versions": versions.installed(),
+        "layers": layers.installed(),
         "is_unconfirmed": versions.FALLBACK.exists(),
         "is_partly_removed": leaving is not None and agent == leaving,
         "agent": agent,

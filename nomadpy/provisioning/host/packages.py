@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import platform
 import re
-import sysconfig
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,8 +20,8 @@ from nomadpy.provisioning.host.process import (
     stream,
 )
 
-PIP = "python3-pip-whl"
-"""Unlike python3-venv, it does not require the latest build of the installed Python."""
+CERTIFICATES = "ca-certificates"
+"""Downloads need it, so it is installed first."""
 
 _CLIENT = {
     "docker.io": ("dockerd", "docker"),
@@ -68,18 +67,10 @@ def is_supported() -> bool:
     return False
 
 
-def pip_wheel() -> Path | None:
-    """Return the copy of pip that this Python puts in virtual environments."""
-    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip/_bundled")
-    for directory in (sysconfig.get_config_var("WHEEL_PKG_DIR"), bundled):
-        if directory and (wheels := sorted(Path(directory).glob("pip-*.whl"))):
-            return wheels[-1]
-    return None
-
-
 def missing_for_install() -> list[str]:
     """Return the Debian names of the packages that are needed to install nomadpy."""
-    return [] if pip_wheel() and PIP not in _unfinished() else [PIP]
+    has_certificates = any(Path("/etc/ssl/certs").glob("*")) and CERTIFICATES not in _unfinished()
+    return [] if has_certificates else [CERTIFICATES]
 
 
 def missing_for_client() -> list[str]:
@@ -89,7 +80,7 @@ def missing_for_client() -> list[str]:
     has_apparmor = Path("/sys/kernel/security/apparmor").exists()
     if "docker.io" in names and has_apparmor and not is_installed("apparmor_parser"):
         names.append("apparmor")
-    return names + [name for name in _unfinished() if name not in (*names, PIP)]
+    return names + [name for name in _unfinished() if name not in (*names, CERTIFICATES)]
 
 
 def plan(names: list[str], *, supported: bool) -> str:

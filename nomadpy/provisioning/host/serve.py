@@ -1,4 +1,4 @@
-"""Serve the CLI's requests, one JSON object per line, on standard input and output.
+"""Serve the CLI's requests, one JSON object per line, on standard input and output. An upload's bytes follow its line.
 
 An operation runs to completion even if the connection drops. Its reply is saved, so a CLI that reconnects and repeats the
 request gets the outcome instead of a second attempt.
@@ -74,8 +74,9 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "switch_data": data_move.switch,
     "validate": switch.validate,
     "activate": switch.activate,
-    "rebuild": switch.rebuild,
-    "restart_rebuilt": switch.restart_rebuilt,
+    "discard_damaged": switch.discard_damaged,
+    "start": switch.start,
+    "await_healthy": switch.await_healthy,
     "confirm": switch.confirm,
     "roll_back": switch.roll_back,
 }
@@ -85,9 +86,15 @@ def main() -> None:
     """Serve until the connection closes."""
     signal.signal(signal.SIGHUP, lambda *_: None)
     os.umask(0o022)  # A server's user must be able to read the installation.
-    for line in sys.stdin:
-        if line.endswith("\n"):
-            _send(_reply(json.loads(line)))
+    for line in sys.stdin.buffer:
+        if not line.endswith(b"\n"):
+            return
+        request = json.loads(line)
+        if (size := request.get("content_bytes")) is not None:
+            request["arguments"]["content"] = content = sys.stdin.buffer.read(size)
+            if len(content) < size:
+                return
+        _send(_reply(request))
 
 
 def _reply(request: Json) -> Json:

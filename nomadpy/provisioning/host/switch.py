@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import shutil
 import ssl
 import time
 from collections.abc import Iterator
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from nomadpy.provisioning.host import files, interpreter, packages, versions
+from nomadpy.provisioning.host import files, versions
 from nomadpy.provisioning.host.agent import EXEC_START, Service, service
 from nomadpy.provisioning.host.process import HostError, Report, attempt, run
 
@@ -41,8 +40,6 @@ def validate(report: Report, environment: str, log_format: int) -> None:
             f"The new version lacks these plugins: {', '.join(lost)}. Install each of them and its dependencies with "
             f"`{python} -m pip install --no-deps FILE`, and rerun this command."
         )
-    if interpreter.is_broken(Path(environment)):
-        interpreter.rebuild(report, Path(environment))
     command = (python, "-I", "-c", _CHECK, str(log_format), *unit.config_paths)
     report(run(*command, doing="validating with the new version").strip())
 
@@ -86,27 +83,32 @@ def roll_back(report: Report, agent: dict[str, Any], timeout_s: float) -> str:
     return f"Rolled back to {versions.installed().get(str(environment), environment)}."
 
 
-def rebuild(report: Report, name: str) -> None:
-    """Move the agent's environment to this Python, and start the agent if it is down. name: of the upload directory."""
-    for warning in packages.install(report, packages.missing_for_install()):
-        report(f"Warning: {warning}")
-    try:
-        for environment in filter(Path.exists, (service().environment, versions.FALLBACK)):
-            interpreter.rebuild(report, environment.resolve(), versions.UPLOADS / name)
-    finally:
-        shutil.rmtree(versions.UPLOADS / name, ignore_errors=True)
+def select_for_restart(report: Report, environment: Path) -> None:
+    """Make the agent's next start use an environment, and keep the running one as the previous version."""
+    validate(report, str(environment), 0)
+    unit = service()
+    if unit.environment != environment:
+        versions.point(versions.PREVIOUS, unit.environment)
+    versions.select(environment)
+    _start_through_link(unit)
+    attempt("systemctl", "daemon-reload")
+
+
+def discard_damaged(_report: Report, environment: str) -> None:
+    """See `versions.discard`."""
+    versions.discard(Path(environment))
+
+
+def start(_report: Report) -> None:
+    """Start the agent if it is down."""
     attempt("systemctl", "reset-failed", "nomadpy")
-    # This may join a start that was already failing. `restart_rebuilt` checks the result.
+    # This may join a start that was already failing. `await_healthy` checks the result.
     attempt("systemctl", "start", "nomadpy")
 
 
-def restart_rebuilt(report: Report, agent: dict[str, Any], timeout_s: float) -> None:
-    """Restart the agent if it still runs the old Python, and wait until it is healthy. Raises HostError."""
-    environment = service().environment
-    pid = _pid(agent, environment)
-    if pid and not Path(f"/proc/{pid}/exe").samefile(environment / "bin/python"):
-        run("systemctl", "stop", "nomadpy", doing="stopping the agent")
-    _restart(report, environment, agent, timeout_s)
+def await_healthy(report: Report, agent: dict[str, Any], timeout_s: float) -> None:
+    """Wait until the agent runs and is healthy. Raises HostError."""
+    _restart(report, service().environment, agent, timeout_s)
 
 
 def _plugins(environment: Path) -> set[str]:

@@ -1,25 +1,24 @@
 """Keep one virtual environment per version under /opt/nomadpy/versions, with symlinks that select among them.
 
-The `nomadpy` script names its own environment's interpreter, so a process that starts through `current` keeps importing
-its own version after the link changes. A manual installation is an environment in /opt/nomadpy itself, and the links can
-point to it too.
+An environment has nomadpy and any plugins, and gets the rest from the runtime's layers. The `nomadpy` script names its own
+environment's interpreter, so a process that starts through `current` keeps importing its own version after the link changes.
+A manual installation is an environment in /opt/nomadpy itself, and the links can point to it too.
 """
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import os
-import shlex
 import shutil
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from importlib import metadata
 from pathlib import Path
+from typing import Any
 
-from nomadpy.provisioning.host import files, packages, wheels
-from nomadpy.provisioning.host.process import HostError, Report, run
+from nomadpy.provisioning.host import files, layers, packages
+from nomadpy.provisioning.host.process import HostError, Report, attempt, run
 
 ROOT = Path("/opt/nomadpy")
 VERSIONS = ROOT / "versions"
@@ -30,32 +29,24 @@ FALLBACK = ROOT / "fallback"
 PROGRAM = CURRENT / "bin/nomadpy"
 COMMAND = Path("/usr/local/bin/nomadpy")
 UPLOADS = ROOT / "uploads"
-NO_INDEX = ".no-index"
-"""Marks an environment whose host may not reach a package index."""
+ARCHIVE = "nomadpy.tar.gz"
+"""The upload with a version's own files."""
 
-_COMPLETE = ".complete"
 _MIN_FREE_MB = 600
-_CHECK = "bin/nomadpy-check-python"
-# A server's user owns its home directory, so root must not read pip's configuration from there.
-_CHECK_SCRIPT = """#!/bin/sh
-# Rebuild this environment if a distribution upgrade has brought another Python.
-[ {environment}/bin/python -ef /usr/bin/python3 ] || HOME=/root exec /usr/bin/python3 -IBu - {environment} <<'END'
-import pathlib, sys
-environment = pathlib.Path(sys.argv[1])
-sys.path.append(str(max(environment.glob("lib/python*/site-packages/nomadpy")).parent))
-from nomadpy.runtime.python_versions import RANGE, SUPPORTED
-if sys.version_info[:2] not in SUPPORTED:
-    sys.exit(f"Warning: this version of nomadpy needs Python {{RANGE}}. Keep the old Python until you upgrade nomadpy.")
-from nomadpy.provisioning.host.interpreter import before_start
-before_start(environment)
-END
+_SCRIPT = """#!{environment}/bin/python
+import sys
+from nomadpy.__main__ import main
+sys.exit(main())
 """
+_LINK = "nomadpy-{kind}.pth"
+_CHECK = "bin/nomadpy-check-python"
+"""In an environment of the previous release, this script follows the distribution's Python."""
 _CHECK_DROP_IN = Path("/etc/systemd/system/nomadpy.service.d/check-python.conf")
 
 
 def installed() -> dict[str, str]:
     """Return the version in each usable environment, by path."""
-    candidates = {marker.parent for marker in VERSIONS.glob(f"*/{_COMPLETE}")}
+    candidates = {marker.parent for marker in VERSIONS.glob(f"*/{layers.COMPLETE}")}
     candidates |= {link.resolve() for link in (ROOT, CURRENT, PREVIOUS, FALLBACK)}
     return {
         str(environment.resolve()): package.version
@@ -70,62 +61,87 @@ def distributions(environment: Path, name: str | None = None) -> list[metadata.D
     return list(metadata.distributions(name=name, path=path))
 
 
-def upload(_report: Report, name: str, file: str, content: str) -> None:
-    """Store one of the files that version `name` is installed from. `content` is Base64."""
+def upload(_report: Report, name: str, file: str, content: bytes) -> None:
+    """Store one of the files that version `name` is installed from."""
     (UPLOADS / name).mkdir(parents=True, exist_ok=True)
     if (free_mb := shutil.disk_usage(ROOT).free >> 20) < _MIN_FREE_MB:
         raise HostError(
             f"{ROOT} has {free_mb} MB free, but installing needs {_MIN_FREE_MB} MB. Free up space and rerun this command."
         )
-    files.write(UPLOADS / name / file, base64.b64decode(content))
-
-
-def install(report: Report, name: str, wheel: str, offline: bool) -> str:
-    """Create a version's environment from the uploaded files, and return its path. Nothing that runs is affected."""
-    environment, uploads = (VERSIONS / name).resolve(), UPLOADS / name
-    if not (environment / _COMPLETE).exists():
-        try:
-            _build(report, environment, uploads / wheel, offline=offline)
-        except (HostError, OSError):
-            shutil.rmtree(environment, ignore_errors=True)
-            raise
-    shutil.rmtree(uploads, ignore_errors=True)
-    with contextlib.suppress(OSError):
-        UPLOADS.rmdir()
-    return str(environment)
+    files.write(UPLOADS / name / file, content)
 
 
 def install_with_packages(
-    report: Report, name: str, wheel: str, offline: bool, names: list[str]
+    report: Report, name: str, names: list[str], **sources: Any
 ) -> tuple[str, list[str]]:
-    """Run `install` and `packages.install` at the same time, and return the results of both."""
-    first = [package for package in names if package == packages.PIP]
+    """Install a version from its uploads while apt installs packages. Return its path, and the warnings about the packages."""
+    first = [package for package in names if package == packages.CERTIFICATES]
     warnings = packages.install(report, first)
     with ThreadPoolExecutor(1) as pool:
-        environment = pool.submit(install, report, name, wheel, offline)
+        environment = pool.submit(install, report, name, UPLOADS / name, **sources)
         others = [package for package in names if package not in first]
         warnings += packages.install(report, others, updates_lists=not first)
-    return environment.result(), warnings
+    environment.result()
+    shutil.rmtree(UPLOADS / name, ignore_errors=True)
+    with contextlib.suppress(OSError):
+        UPLOADS.rmdir()
+    return str(environment.result()), warnings
 
 
-def _build(report: Report, environment: Path, wheel: Path, *, offline: bool) -> None:
-    report("Installing nomadpy and its locked dependencies")
-    create_environment(environment)
-    requirements = wheel.with_name("requirements.txt").read_text()
-    wheels.install(report, environment, requirements, [wheel], wheel.parent if offline else None)
-    if offline:
-        files.write(environment / NO_INDEX, "")
-    if sys.executable == "/usr/bin/python3":
-        files.write(
-            environment / _CHECK, _CHECK_SCRIPT.format(environment=shlex.quote(str(environment)))
-        )
-    files.write(environment / _COMPLETE, "")
+def install(
+    report: Report, name: str, uploads: Path, runtime: list[list[str]], script: str, channel: str
+) -> Path:
+    """Install what a version lacks, and return its environment. Nothing that runs is affected. Raises HostError.
+
+    `runtime` has the fields of each layer, starting with Python's. See `layers.install` for the rest.
+    """
+    environment, wanted = (VERSIONS / name).resolve(), [layers.Layer(*row) for row in runtime]
+    base = layers.RUNTIMES / wanted[0].name
+    for layer in wanted:
+        layers.install(report, layer, base, script=script, channel=channel, uploads=uploads)
+    is_new = not (environment / layers.COMPLETE).exists()
+    if is_new:
+        report("Installing nomadpy")
+        _create(environment, base / "bin/python", uploads / ARCHIVE)
+    for layer in wanted:
+        link = environment / layers.SITE / _LINK.format(kind=layer.name.partition("-")[0])
+        files.write(link, f"{layers.RUNTIMES / layer.name / layers.SITE}\n")
+    if is_new:
+        run("sync", "-f", environment, doing="flushing the installation to disk")
+        files.write(environment / layers.COMPLETE, "")
+    return environment
 
 
-def create_environment(path: Path) -> None:
-    """Create an empty environment that keeps this minor version of Python when `python3` becomes another."""
-    command = (os.path.realpath(sys.executable), "-Im", "venv", "--without-pip", "--clear", path)
-    run(*command, doing="creating a virtual environment")
+def _create(environment: Path, python: Path, archive: Path) -> None:
+    """Plugins that the directory already has are kept."""
+    for link in environment.glob("bin/python*"):
+        link.unlink()
+    run(python, "-Im", "venv", "--without-pip", environment, doing="creating an environment")
+    site = environment / layers.SITE
+    run("tar", "-xzf", archive, "--no-same-owner", "-C", site, doing="unpacking nomadpy")
+    layers.compile_bytecode(python, site)
+    files.write(environment / "bin/nomadpy", _SCRIPT.format(environment=environment))
+    (environment / "bin/nomadpy").chmod(0o755)
+
+
+def is_damaged(environment: Path) -> bool:
+    """Return whether an environment's interpreter is gone, or cannot load nomadpy."""
+    check = "import nomadpy.daemon.process, ssl"
+    return attempt(environment / "bin/python", "-IBc", check).returncode != 0
+
+
+def discard(environment: Path) -> None:
+    """Make the next installation replace a version's own files and its layers."""
+    for directory in (environment, *_layers_of(environment)):
+        files.remove(directory / layers.COMPLETE)
+    for layer in layers.RUNTIMES.glob("*"):
+        if not (layer / layers.COMPLETE).exists() and layer != Path(sys.base_prefix):
+            shutil.rmtree(layer, ignore_errors=True)
+
+
+def _layers_of(environment: Path) -> list[Path]:
+    links = environment.glob(f"lib/*/site-packages/{_LINK.format(kind='*')}")
+    return [Path(link.read_text().strip()).parents[2] for link in links]
 
 
 def select(environment: Path) -> None:
@@ -149,14 +165,20 @@ def point(link: Path, target: Path) -> None:
 
 
 def prune(report: Report) -> None:
-    """Delete the versions that no link, process or systemd unit refers to."""
+    """Delete the versions and layers that no link, version, process or systemd unit refers to."""
     linked = {link.resolve() for link in (CURRENT, PREVIOUS, FALLBACK)}
-    for environment in sorted(set(VERSIONS.resolve().glob("*")) - linked):
-        if _is_in_use(f"{environment}/"):
-            report(f"Keeping {environment.name}, which is still in use")
+    _delete_unused(report, set(VERSIONS.resolve().glob("*")) - linked)
+    needed = {layer for environment in VERSIONS.glob("*") for layer in _layers_of(environment)}
+    _delete_unused(report, set(layers.RUNTIMES.glob("*")) - needed)
+
+
+def _delete_unused(report: Report, directories: set[Path]) -> None:
+    for directory in sorted(directories):
+        if _is_in_use(f"{directory.resolve()}/"):
+            report(f"Keeping {directory.name}, which is still in use")
         else:
-            files.remove(environment / _COMPLETE)
-            shutil.rmtree(environment, ignore_errors=True)
+            files.remove(directory / layers.COMPLETE)
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def uninstall(report: Report) -> None:
@@ -171,7 +193,7 @@ def uninstall(report: Report) -> None:
         (ROOT / "bin/nomadpy").unlink(missing_ok=True)
         for site in ROOT.glob("lib/python*/site-packages"):
             shutil.rmtree(site)
-    for directory in (VERSIONS, ROOT, _CHECK_DROP_IN.parent):
+    for directory in (VERSIONS, layers.RUNTIMES, ROOT, _CHECK_DROP_IN.parent):
         with contextlib.suppress(OSError):
             directory.rmdir()
     if ROOT.exists():
@@ -185,7 +207,8 @@ def _is_in_use(prefix: str) -> bool:
 def _references() -> Iterator[bytes]:
     # The unit that stops tasks at shutdown has no process until then.
     paths = list(Path("/run/systemd/transient").glob("*.service"))
-    for pid in filter(str.isdecimal, os.listdir("/proc")):
+    # On a host without a Python of its own, this process runs from a layer too.
+    for pid in set(filter(str.isdecimal, os.listdir("/proc"))) - {str(os.getpid())}:
         paths += [Path("/proc", pid, "cmdline"), Path("/proc", pid, "maps")]
     for file in paths:
         with contextlib.suppress(OSError):

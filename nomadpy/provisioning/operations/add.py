@@ -24,6 +24,7 @@ from nomadpy.provisioning.remote.setup import (
     Joining,
     SetupOptions,
     describe_setups,
+    has_policies,
     join_hosts,
     load_bundle,
     plan_setup,
@@ -72,7 +73,7 @@ def make_plan(
     step = f"Join the cluster as a {roles}"
     setups, warnings = [], []
     for host in hosts:
-        setup = plan_setup(options, host, version, step, roles)
+        setup = plan_setup(options, host, version, step, roles, is_server=settings.server)
         node = by_id.get(host.agent.node_id)
         if settings.server and node and not host.agent.server_id:
             if node.version != version:
@@ -142,7 +143,8 @@ class Addition:
     def apply(self, plan: AddPlan) -> None:
         """Install and join each host, and report the settings on which hosts then differ."""
         client, check, settings = self._client, self._check, self._options.settings
-        hosts = prepare_hosts(self._hosts, plan.setups, self._bundle)
+        needs_policies = settings.server and has_policies(client)
+        hosts = prepare_hosts(self._hosts, plan.setups, self._bundle, needs_policies=needs_policies)
         for host in check.moving:
             check.move(client, host)
         role, joining = "server" if settings.server else "client", {}

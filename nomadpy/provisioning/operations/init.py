@@ -79,7 +79,10 @@ def make_plan(
     check_names(options.settings.node, hosts, ())
     roles = "server and client" if options.settings.runs_jobs else "server"
     step = f"Create a cluster with this host as its first {roles}"
-    setups, settings = [plan_setup(options, first, version, step, roles)], [options.settings]
+    setups, settings = (
+        [plan_setup(options, first, version, step, roles, is_server=True)],
+        [options.settings],
+    )
     for index, host in enumerate(others, 1):
         if host.agent and not first.agent:
             raise CliError(
@@ -92,7 +95,7 @@ def make_plan(
             is_server = bool(host.agent.server_id)
         own_roles = roles if is_server else "client"
         step = f"Join the cluster as a {own_roles}"
-        setups.append(plan_setup(options, host, version, step, own_roles))
+        setups.append(plan_setup(options, host, version, step, own_roles, is_server=is_server))
         is_client = options.settings.runs_jobs
         settings.append(options.settings._replace(server=is_server, client=is_client, region=""))
     return InitPlan(setups, settings, options.acme_email)
@@ -128,7 +131,7 @@ class Init(Operation[InitOptions]):
 
     def apply(self, plan: InitPlan) -> Context:
         """Install on all hosts in parallel, create the cluster, join the other hosts, and return the saved context."""
-        environments = prepare_hosts(self.hosts, plan.setups, self._bundle)
+        environments = prepare_hosts(self.hosts, plan.setups, self._bundle, needs_policies=False)
         first, *others = environments
         settings = dict(zip(environments, plan.settings, strict=True))
 

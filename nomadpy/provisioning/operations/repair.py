@@ -1,27 +1,30 @@
-"""Bring agents back after a distribution upgrade has replaced their Python. It needs no API, because all may be down."""
+"""Reinstall what a host's version lacks. It needs no API, because every agent may be down."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import NamedTuple
+
+import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import login_at
-from nomadpy.provisioning.bundle import Bundle
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host, in_parallel
-from nomadpy.provisioning.remote.operation import HostOptions, Operation, indented
+from nomadpy.provisioning.remote.operation import InstallOptions, Operation, indented
+from nomadpy.provisioning.software.bundle import Bundle
 from nomadpy.provisioning.ssh import parse_destination
 
-_UPLOAD = "repair"
 _HEALTHY_S = 120
 
 
 @dataclass(frozen=True, kw_only=True)
-class RepairOptions(HostOptions):
-    """destinations: as USER@HOST. wheels: see `Bundle`."""
+class RepairOptions(InstallOptions):
+    """The hosts to repair, as USER@HOST."""
 
     destinations: Sequence[str]
-    wheels: str = ""
+    needs_policies: bool = False
+    """Compile the policy library for a server that has no prebuilt one."""
 
 
 class RepairPlan(NamedTuple):
@@ -32,7 +35,7 @@ class RepairPlan(NamedTuple):
     def describe(self) -> list[str]:
         """Return the plan's lines."""
         return indented(
-            "Where Python has changed, reinstall nomadpy's dependencies and restart one agent at a time:",
+            "Reinstall what is damaged or missing, and start the agents that are down:",
             (f"{host.destination} ({host.hostname})" for host in self.hosts),
         )
 
@@ -46,28 +49,38 @@ class Repair(Operation[RepairOptions]):
         self._bundle = Bundle(self.options.wheels)
         hosts = self.hosts.open_many(list(map(login_at, destinations)), may_be_broken=True)
         for host in hosts:
-            if host.facts.is_partly_removed or not (host.agent or host.facts.has_lost_python):
+            environment = host.facts.damaged_environment or host.agent.environment
+            if host.facts.is_partly_removed or not environment:
                 raise CliError(
                     f"{host.destination} has no agent to repair. To set it up, use `nomadpy cluster add`."
+                )
+            if PurePosixPath(environment).name != self._bundle.name:
+                raise CliError(
+                    f"{host.destination} runs nomadpy from {environment}, but this CLI installs {self._bundle.name}. "
+                    "Repair it with the CLI that installed it, or by hand if you installed it that way."
                 )
         return RepairPlan([host.facts for host in hosts])
 
     def apply(self, plan: RepairPlan) -> None:
         """Start every stopped agent first, because none is healthy without a quorum."""
         hosts = list(map(self.hosts.of, plan.hosts))
-        in_parallel(self._rebuild, hosts)
+        in_parallel(self._reinstall, hosts)
         for host in hosts:
             try:
-                host.call("restart_rebuilt", agent=host.agent, timeout_s=_HEALTHY_S)
+                host.call("await_healthy", agent=host.agent, timeout_s=_HEALTHY_S)
             except CliError as error:
                 raise CliError(
                     f"{error}\nIf other servers are down, repair them too. Otherwise see `journalctl -u nomadpy` on the host."
                 ) from error
             host.report(f"{host.agent.name} is healthy")
 
-    def _rebuild(self, host: Host) -> None:
-        host.upload(
-            _UPLOAD, (file for file in self._bundle.files() if file[0] != self._bundle.wheel)
-        )
-        host.call("rebuild", name=_UPLOAD)
-        host.inspect()
+    def _reinstall(self, host: Host) -> None:
+        if damaged := host.facts.damaged_environment:
+            host.call("discard_damaged", environment=damaged)
+            host.facts = msgspec.structs.replace(host.facts, versions={}, layers=[])
+            # Only a working installation can report the agent's roles.
+            host.install(self._bundle, is_server=False, needs_policies=False)
+            host.inspect()
+        is_server = bool(host.agent.server_id)
+        host.install(self._bundle, is_server=is_server, needs_policies=self.options.needs_policies)
+        host.call("start")

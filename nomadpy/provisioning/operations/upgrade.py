@@ -21,22 +21,21 @@ from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.maintenance import announced_restart
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host, in_parallel
-from nomadpy.provisioning.remote.operation import ClusterOperation, HostOptions, lasting_problem
+from nomadpy.provisioning.remote.operation import ClusterOperation, InstallOptions, lasting_problem
 from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.servers import server_health, step_down, unhealthy_servers
-from nomadpy.provisioning.remote.setup import load_bundle
+from nomadpy.provisioning.remote.setup import has_policies, load_bundle
 from nomadpy.provisioning.supported_clusters import require_supported
 
 _RESUME = "Fix the problem and rerun this command to resume."
 
 
 @dataclass(frozen=True, kw_only=True)
-class UpgradeOptions(HostOptions):
+class UpgradeOptions(InstallOptions):
     """hosts: none for all. to: an installed version to go back to, instead of this one. timeout_s: for each host."""
 
     hosts: Sequence[str] = ()
     to: str = ""
-    wheels: str = ""
     timeout_s: float = 180
     force: bool = False
     """After the timeout, restart an agent although a server is down."""
@@ -191,6 +190,7 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
             self.client, status.cluster_id, status.upgrade.log_format
         )
         self.progress.report(f"State file written to {path}")
+        self._needs_policies = has_policies(self.client)
         try:
             pending = in_parallel(
                 lambda host: self._prepare(host, by_host[host], status.upgrade.log_format),
@@ -219,7 +219,11 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
                 if host.facts.missing_for_install:
                     raise
                 host.report(f"Volume replicas are unavailable until you install rsync: {error}")
-            environment = host.install(self._bundle)
+            environment = host.install(
+                self._bundle,
+                is_server=bool(host.agent.server_id),
+                needs_policies=self._needs_policies,
+            )
         host.call("validate", environment=environment, log_format=log_format)
         return switch._replace(environment=environment)
 

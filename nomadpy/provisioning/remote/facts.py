@@ -30,10 +30,7 @@ class AgentFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """versions: the installed ones, by path. is_unconfirmed: its upgrade was interrupted.
-
-    has_lost_python: its agent cannot run until it is repaired, and the other facts are unknown.
-    """
+    """versions: the installed ones, by path. is_unconfirmed: its upgrade was interrupted."""
 
     destination: str = ""
     hostname: str = ""
@@ -44,7 +41,12 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     versions: dict[str, str] = {}
     is_unconfirmed: bool = False
     is_partly_removed: bool = False
-    has_lost_python: bool = False
+    machine: str = "x86_64"
+    """Its architecture, as `uname -m` prints it."""
+    layers: list[str] = []
+    """The names of the runtime layers that it has."""
+    damaged_environment: str = ""
+    """The path of its agent's installation, if that cannot run. Most other facts are then unknown."""
     agent: AgentFacts = AgentFacts()
     copied_agent: AgentFacts = AgentFacts()
     """Replaces `agent` on a copy of a member's disk."""

@@ -1,9 +1,8 @@
 """Connect to hosts, and install a version on them."""
 
-import base64
 import itertools
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import NamedTuple
@@ -12,11 +11,20 @@ import msgspec
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import Login, remember, saved_login
-from nomadpy.provisioning.bundle import Bundle
+from nomadpy.provisioning.host import versions
 from nomadpy.provisioning.inventory import Member
 from nomadpy.provisioning.progress import Progress, Report
 from nomadpy.provisioning.remote.facts import AgentFacts, HostFacts
-from nomadpy.provisioning.ssh import Session, host_source, parse_destination
+from nomadpy.provisioning.software.bundle import Bundle
+from nomadpy.provisioning.software.locks import channel_url, python_layer
+from nomadpy.provisioning.software.runtime import Runtime, layers_for
+from nomadpy.provisioning.ssh import (
+    FirstPython,
+    Session,
+    host_source,
+    parse_destination,
+    unpack_script,
+)
 
 _CONCURRENCY = 8
 
@@ -31,10 +39,12 @@ class SshAccess(NamedTuple):
 class Host(Session):
     """A connected host."""
 
-    def __init__(self, login: Login, progress: Progress) -> None:
+    def __init__(self, login: Login, progress: Progress, runtime: Runtime | None = None) -> None:
+        """runtime: what to install. Only the operations that install nomadpy have one."""
         super().__init__(login.destination, login.options, progress.report)
         self.facts, self._progress = HostFacts(), progress
         self._report_step: Report | None = None
+        self._runtime = runtime
 
     def report(self, text: str) -> None:
         """Show progress under this host's name."""
@@ -59,6 +69,15 @@ class Host(Session):
     def _prompt(self) -> str:
         return self._progress.sudo_password(self.destination)
 
+    def first_python(self, machine: str) -> FirstPython:
+        """See Session."""
+        if self._runtime is None:
+            return super().first_python(machine)
+        layer = python_layer(machine)
+        if self._runtime.is_offline:
+            return FirstPython(layer, archive=self._runtime.archive(layer, self.report))
+        return FirstPython(layer, channel=channel_url())
+
     def inspect(
         self, *, may_be_down: bool = False, may_be_broken: bool = False, may_be_copy: bool = False
     ) -> None:
@@ -78,10 +97,10 @@ class Host(Session):
             self.facts = msgspec.structs.replace(
                 self.facts, agent=AgentFacts(), copied_agent=agent, is_partly_removed=False
             )
-        if self.facts.has_lost_python and not may_be_broken:
+        if self.facts.damaged_environment and not may_be_broken:
             raise CliError(
-                f"nomadpy cannot run on {self.destination}, because the Python that it was installed for was replaced, "
-                f"as in a distribution upgrade.\nTo fix that, run: nomadpy cluster repair {shlex.quote(self.destination)}"
+                f"nomadpy cannot run on {self.destination}, because its installation in {self.facts.damaged_environment} "
+                f"is damaged.\nTo fix that, run: nomadpy cluster repair {shlex.quote(self.destination)}"
             )
 
     @property
@@ -104,28 +123,37 @@ class Host(Session):
             warnings = self.call("install_packages", names=names)
         self._warn(warnings)
 
-    def install(self, bundle: Bundle, packages: Sequence[str] = ()) -> str:
-        """Install a version next to any others, and return its path. packages: to install at the same time."""
-        if existing := self.facts.environment(bundle.name):
-            self.install_packages(list(packages))
-            return existing
-        with self._step(f"Installed nomadpy {bundle.version}"):
-            self.report(f"Uploading nomadpy {bundle.version}")
-            self.upload(bundle.name, bundle.files())
+    def install(
+        self, bundle: Bundle, packages: Sequence[str] = (), *, is_server: bool, needs_policies: bool
+    ) -> str:
+        """Install a version next to any others, and return its path. `packages` are installed at the same time.
+
+        A server gets the policy library if that is prebuilt for it, or if the cluster `needs_policies`.
+        """
+        assert self._runtime is not None
+        runtime, existing = self._runtime, self.facts.environment(bundle.name)
+        layers = layers_for(self.facts.machine, is_server=is_server, may_compile=needs_policies)
+        missing = [layer for layer in layers if layer.name not in self.facts.layers]
+        is_unchanged = existing and not missing
+        with nullcontext() if is_unchanged else self._step(f"Installed nomadpy {bundle.version}"):
+            for layer in missing if runtime.is_offline else ():
+                self._upload(bundle, layer.archive, runtime.archive(layer, self.report))
+            if not existing:
+                self.report(f"Uploading nomadpy {bundle.version}")
+                self._upload(bundle, versions.ARCHIVE, bundle.archive())
             environment, warnings = self.call(
                 "install_with_packages",
                 name=bundle.name,
-                wheel=bundle.wheel,
-                offline=bundle.is_offline,
                 names=packages,
+                runtime=layers,
+                script=unpack_script(),
+                channel="" if runtime.is_offline else channel_url(),
             )
         self._warn(warnings)
         return str(environment)
 
-    def upload(self, name: str, files: Iterable[tuple[str, bytes]]) -> None:
-        """Store files in the host's upload directory of this name."""
-        for file, content in files:
-            self.call("upload", name=name, file=file, content=base64.b64encode(content).decode())
+    def _upload(self, bundle: Bundle, file: str, content: bytes) -> None:
+        self.call("upload", name=bundle.name, file=file, content=content)
 
     def _warn(self, warnings: Sequence[str]) -> None:
         for warning in warnings:
@@ -135,11 +163,13 @@ class Host(Session):
 class Connections(ExitStack):
     """Opens an operation's connections, and closes them on exit."""
 
-    def __init__(self, access: SshAccess, progress: Progress) -> None:
+    def __init__(
+        self, access: SshAccess, progress: Progress, runtime: Runtime | None = None
+    ) -> None:
         super().__init__()
+        self._runtime = runtime
         (self._user, self._options), self._progress = access, progress
         self._hosts: dict[str, Host] = {}
-        self.is_unused = True
 
     def of(self, facts: HostFacts) -> Host:
         """Return the connection to a host that a plan names."""
@@ -152,8 +182,7 @@ class Connections(ExitStack):
         return self.open_many(logins, may_be_copy=True)
 
     def _new_host(self, login: Login) -> Host:
-        self.is_unused = False
-        return Host(login, self._progress)
+        return Host(login, self._progress, self._runtime)
 
     def open(self, login: Login) -> Host:
         """Connect to a host and inspect it. Raises CliError."""

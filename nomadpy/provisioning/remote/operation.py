@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from types import TracebackType
 
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import ApiError, CliError
@@ -12,6 +11,7 @@ from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.provisioning import inventory
 from nomadpy.provisioning.progress import LOGGED, Progress
 from nomadpy.provisioning.remote.hosts import Connections, SshAccess
+from nomadpy.provisioning.software.runtime import Runtime
 from nomadpy.runtime.printable import one_line
 
 MAINTENANCE_LOCK = "nomadpy-host-maintenance/lock"
@@ -28,9 +28,15 @@ class HostOptions:
     takes_lock: bool = True
 
 
-class Operation[OptionsT: HostOptions](
-    ExitStack,
-):
+@dataclass(frozen=True, kw_only=True)
+class InstallOptions(HostOptions):
+    """The options of an operation that installs nomadpy."""
+
+    wheels: str = ""
+    """A directory with what offline hosts cannot download. See `Runtime`."""
+
+
+class Operation[OptionsT: HostOptions](ExitStack):
     """Enter it, call `plan`, and pass the result to `apply`. Both raise CliError.
 
     Each step reads what is left to do from the hosts and the cluster, so any machine can repeat an interrupted operation.
@@ -39,7 +45,8 @@ class Operation[OptionsT: HostOptions](
     def __init__(self, options: OptionsT, progress: Progress = LOGGED) -> None:
         super().__init__()
         self.options, self.progress = options, progress
-        self.hosts = self.enter_context(Connections(options.ssh, progress))
+        runtime = Runtime(options.wheels) if isinstance(options, InstallOptions) else None
+        self.hosts = self.enter_context(Connections(options.ssh, progress, runtime))
 
     def connect(self, settings: Settings) -> Client:
         """Return an API client that reports to this operation's listener."""
@@ -54,18 +61,6 @@ class ClusterOperation[OptionsT: HostOptions](Operation[OptionsT]):
     def __init__(self, settings: Settings, options: OptionsT, progress: Progress = LOGGED) -> None:
         super().__init__(options, progress)
         self.client = self.connect(settings)
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> bool | None:
-        if isinstance(error, CliError) and error.unreachable and self.hosts.is_unused:
-            self.progress.warn(
-                "If the agents stopped after a distribution upgrade, run: nomadpy cluster repair USER@HOST..."
-            )
-        return super().__exit__(kind, error, traceback)
 
     def take_lock(self) -> None:
         """Hold the maintenance lock until the end. Concurrent operations could each stop a server, and lose quorum."""

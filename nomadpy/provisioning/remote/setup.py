@@ -9,23 +9,23 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
-from nomadpy.provisioning.bundle import Bundle
 from nomadpy.provisioning.host import packages
 from nomadpy.provisioning.progress import Progress
 from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Connections, Host, in_parallel
 from nomadpy.provisioning.remote.network_check import CheckOptions, NetworkCheck
-from nomadpy.provisioning.remote.operation import indented
+from nomadpy.provisioning.remote.operation import InstallOptions, indented
+from nomadpy.provisioning.software.bundle import Bundle
+from nomadpy.provisioning.software.locks import require_supported_machine
 from nomadpy.runtime.printable import one_line
 
 _TOKEN_TTL_NS = 30 * 60 * 10**9
 
 
 @dataclass(frozen=True, kw_only=True)
-class SetupOptions(CheckOptions):
-    """wheels: see `Bundle`."""
+class SetupOptions(CheckOptions, InstallOptions):
+    """The options of an operation that sets up hosts."""
 
-    wheels: str = ""
     installs_packages: bool = True
 
 
@@ -43,6 +43,7 @@ class HostSetup(NamedTuple):
     gains_server: bool = False
     roles: str = ""
     location: str = ""
+    is_server: bool = False
 
     def describe(self) -> list[str]:
         """Return its lines of a plan."""
@@ -90,7 +91,13 @@ def with_addresses(
 
 
 def plan_setup(
-    options: SetupOptions, host: HostFacts, version: str, last_step: str, roles: str = ""
+    options: SetupOptions,
+    host: HostFacts,
+    version: str,
+    last_step: str,
+    roles: str = "",
+    *,
+    is_server: bool,
 ) -> HostSetup:
     """Pure. Raises CliError if the host cannot be set up."""
     if not host.has_systemd:
@@ -98,6 +105,7 @@ def plan_setup(
             f"{host.destination} does not run systemd. Install nomadpy there by hand, and pass -no-service to "
             "`cluster init` or `cluster join`."
         )
+    require_supported_machine(host.machine)
     if host.is_partly_removed:
         raise CliError(
             f"The removal of {host.destination} was interrupted. Finish it first: nomadpy cluster remove {host.destination}"
@@ -106,25 +114,38 @@ def plan_setup(
         host.missing_for_client if options.settings.runs_jobs else []
     )
     return HostSetup(
-        host, missing if options.installs_packages else [], version, last_step, roles=roles
+        host,
+        missing if options.installs_packages else [],
+        version,
+        last_step,
+        roles=roles,
+        is_server=is_server,
     )
 
 
 def prepare_hosts(
-    connections: Connections, setups: Sequence[HostSetup], bundle: Bundle
+    connections: Connections, setups: Sequence[HostSetup], bundle: Bundle, *, needs_policies: bool
 ) -> dict[Host, str]:
     """Install what the hosts lack, in parallel, and return the path of each one's nomadpy environment."""
-    missing = {connections.of(setup.host): setup.packages for setup in setups}
+    by_host = {connections.of(setup.host): setup for setup in setups}
 
     def prepare(host: Host) -> str:
+        setup = by_host[host]
         if host.facts.copied_agent:
             host.call("retire_copy", agent=msgspec.to_builtins(host.facts.copied_agent))
-        if not host.agent:
-            return host.install(bundle, missing[host])
-        host.install_packages(missing[host])
+        if not host.agent or host.agent.environment == host.facts.environment(bundle.name):
+            return host.install(
+                bundle, setup.packages, is_server=setup.is_server, needs_policies=needs_policies
+            )
+        host.install_packages(setup.packages)
         return host.agent.environment
 
-    return dict(zip(missing, in_parallel(prepare, list(missing)), strict=True))
+    return dict(zip(by_host, in_parallel(prepare, list(by_host)), strict=True))
+
+
+def has_policies(client: Client) -> bool:
+    """Return whether the cluster has an admission policy."""
+    return bool(client.get("/v1/sentinel/policies", doing="listing the admission policies"))
 
 
 def load_bundle(wheels: str, progress: Progress) -> Bundle:

@@ -1,5 +1,6 @@
 """A laptop whose user is not root, and servers as a provider delivers them: with the laptop's SSH key and no nomadpy."""
 
+import platform
 import re
 import shlex
 import stat
@@ -11,6 +12,9 @@ from pathlib import Path
 
 from jepsen_style.lab import disks
 
+from nomadpy.provisioning.host.layers import PYTHON
+from nomadpy.provisioning.software.locks import channel_url
+from nomadpy.provisioning.software.runtime import layers_for
 from tests.support import locked_requirements, partners
 from tests.support.cli.screen import TerminalProcess
 from tests.support.docs.doc_blocks import ROOT
@@ -25,6 +29,7 @@ printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >.ssh/config
 chown -hR dev: .
 """
 _SETS_UP_HOSTS = re.compile(r"nomadpy cluster (init|add|replace|restore)(?= .*root@)")
+_CHANNEL = "NOMADPY_CONDA_CHANNEL=file:///srv/pypi"
 _AS_USER = "setpriv --reuid dev --regid dev --init-groups"
 if not ROOT.stat().st_mode & stat.S_IXOTH:
     # The user must be able to read a checkout that only root can enter.
@@ -36,28 +41,41 @@ PYTHONPATH={ROOT} PYTHONPYCACHEPREFIX=/var/tmp/bytecode exec {Path(sys.executabl
 
 
 def package_index(suite=""):
-    """Return a directory that stands in for PyPI, with the published files that this version and the previous release have locked."""
+    """Return a directory that stands in for PyPI and conda-forge, with the files that this version and the previous release have locked."""
     show = ["git", "show", f"{PREVIOUS}:{locked_requirements.FILE.relative_to(ROOT)}"]
-    locks = [locked_requirements.FILE.read_bytes(), subprocess.check_output(show, cwd=ROOT)]
+    previous = subprocess.check_output(show, cwd=ROOT)
+    runtime = layers_for(platform.machine(), is_server=True, may_compile=False)
+    current = "".join(layer.requirements for layer in runtime).encode()
 
     def download(directory):
         (wheel,) = Path("/usr/share/python-wheels").glob("pip-*.whl")
-        pip = (
-            "/usr/bin/python3",
-            wheel / "pip",
-            "download",
-            "--disable-pip-version-check",
-            "-qd",
-            directory,
-        )
-        for lock in locks:
+        pip = ("/usr/bin/python3", wheel / "pip", "download", "--disable-pip-version-check")
+        pip += ("-qd", directory)
+        for lock, python in ((previous, disks.python_version(suite)), (current, PYTHON)):
             with tempfile.NamedTemporaryFile(buffering=0) as requirements:
                 requirements.write(lock)
                 locked = (*pip, "--use-pep517", "--no-deps", "-r", requirements.name)
-                partners.install(*locked, f"--python-version={disks.python_version(suite)}")
+                partners.install(*locked, f"--python-version={python}")
         partners.install(*pip, "setuptools", "wheel")
+        for line in runtime[0].packages.splitlines():
+            path = line.split()[0]
+            curl = ("curl", "-fsSL", "--retry", "2", "--create-dirs", "-o", directory / path)
+            partners.install(*curl, channel_url() + path)
 
-    return disks.cached("pypi", b"".join(locks) + suite.encode(), download)
+    inputs = previous + current + (runtime[0].packages + suite).encode()
+    return disks.cached("pypi", inputs, download)
+
+
+def offline_runtime():
+    """Return a directory with the archives of the runtime's layers."""
+    runtime = layers_for(platform.machine(), is_server=True, may_compile=False)
+
+    def download(directory):
+        command = (sys.executable, "-m", "nomadpy", "cluster", "download")
+        partners.install(*command, f"-arch={platform.machine()}", directory)
+        next(directory.glob("nomadpy-*")).unlink()
+
+    return disks.cached("runtime", repr(runtime).encode(), download)
 
 
 class Laptop:
@@ -111,7 +129,7 @@ class Laptop:
     def attempt(self, command, redirection=""):
         """Run a command as the user, in the project's directory."""
         # As on a person's terminal, `up` does not wait for the watch of its release.
-        as_user = f"NOMADPY_MONITOR=false {_AS_USER} bash -c {shlex.quote(command)}"
+        as_user = f"NOMADPY_MONITOR=false {_CHANNEL} {_AS_USER} bash -c {shlex.quote(command)}"
         return self.host.attempt(f"cd {self.project}; {as_user} {redirection}", timeout_s=1800)
 
     def type_in(self, command, *, fails=False):
@@ -132,6 +150,7 @@ class Laptop:
             "PATH=/usr/local/bin:/usr/bin:/bin",
             "TERM=xterm",
             "LANG=C.UTF-8",
+            _CHANNEL,
         )
         terminal = TerminalProcess(
             *self.host.inside(),

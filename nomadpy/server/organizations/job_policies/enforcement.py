@@ -33,8 +33,9 @@ MAX_S = 2.0
 PROCESSES = 2
 IDLE_S = 600.0
 _NO_LIBRARY = (
-    "the leader cannot evaluate policies, because its platform has no prebuilt CEL library. On every server, install Rust "
-    f"and run `{sys.executable} -m pip install 'common-expression-language==0.10.*'`"
+    "the leader cannot evaluate policies, because it lacks the CEL library. For every server, run "
+    "`nomadpy cluster repair -policies USER@HOST`. On one that was installed by hand, install Rust and run "
+    f"`{sys.executable} -m pip install 'common-expression-language==0.10.*'`"
 )
 
 

@@ -4,6 +4,7 @@ from nomadpy.cli.core.command import Call, command
 from nomadpy.cli.core.flags import Flag, many, text
 lazy from nomadpy.cli.commands.cluster.remote.run import (
     add_hosts,
+    download_software,
     move_host_data,
     reboot_hosts,
     recover_quorum,
@@ -23,8 +24,12 @@ _SSH = (
 )
 _WHEELS = text(
     "wheels",
-    "Upload the dependencies from this directory, for hosts that cannot reach PyPI.",
+    "For offline hosts, upload the runtime from this directory, which `cluster download` fills.",
     "path",
+)
+_POLICIES = Flag(
+    "policies",
+    "Also compile the library for admission policies, which is not prebuilt for aarch64 servers.",
 )
 _DRY_RUN = Flag("dry-run", "Show the plan without changing anything.")
 _IGNORE_LOCK = Flag(
@@ -258,16 +263,39 @@ def recover(call: Call) -> int:
 
 @command(
     "cluster repair [options] <user@host>...",
-    """Bring agents back over SSH after a distribution upgrade has replaced their Python.
+    """Reinstall a damaged or incomplete installation over SSH.
 
-Each host keeps its version of nomadpy, its identity and its volumes. It works while the cluster is down, and is safe to
-rerun.""",
+Each host keeps its identity and its volumes, and must have this CLI's version. It works while the cluster is down, and is
+safe to rerun.""",
     examples=("nomadpy cluster repair root@203.0.113.11",),
-    flags=(_DRY_RUN, _WHEELS, *_SSH),
+    flags=(_DRY_RUN, _POLICIES, _WHEELS, *_SSH),
     operands=(1, None),
     general=False,
 )
 def repair(call: Call) -> int:
     """Repair hosts."""
     repair_hosts(call)
+    return 0
+
+
+@command(
+    "cluster download [options] <directory>",
+    """Download this version's runtime for hosts that have no internet access.
+
+Pass the directory to -wheels. It gets Python and the locked libraries, which are checked by hash, and keeps what it already has.""",
+    examples=("nomadpy cluster download -arch=aarch64 wheels",),
+    flags=(
+        many(
+            "arch",
+            "The hosts' architecture: x86_64, which is the default, or aarch64. Can be repeated.",
+            "name",
+        ),
+        _POLICIES,
+    ),
+    operands=(1, 1),
+    general=False,
+)
+def download(call: Call) -> int:
+    """Download the runtime."""
+    download_software(call)
     return 0

@@ -1,5 +1,8 @@
 """Run each operation over SSH: build its options, confirm its plan, and apply it."""
 
+import shlex
+from pathlib import Path
+
 from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.cluster.remote.terminal import (
     Terminal,
@@ -23,6 +26,7 @@ from nomadpy.provisioning.operations.repair import Repair, RepairOptions
 from nomadpy.provisioning.operations.replace import Replace, ReplaceOptions
 from nomadpy.provisioning.operations.upgrade import Upgrade, UpgradeOptions
 from nomadpy.provisioning.remote.saved_contexts import warn_of_overrides
+from nomadpy.provisioning.software.offline import save_for_offline_hosts
 
 
 def create_cluster(call: Call) -> None:
@@ -112,15 +116,26 @@ def upgrade_hosts(call: Call) -> None:
 
 
 def repair_hosts(call: Call) -> None:
-    """Move the given hosts' agents to their new Python."""
+    """Reinstall what the given hosts lack."""
     flags = call.options
     options = RepairOptions(
-        **host_options(flags), destinations=call.operands, wheels=flags.text("wheels")
+        **host_options(flags),
+        destinations=call.operands,
+        wheels=flags.text("wheels"),
+        needs_policies=flags.on("policies"),
     )
     with Repair(options, Terminal(flags)) as repair:
         plan = repair.plan()
         if confirm(call, plan.describe()):
             repair.apply(plan)
+
+
+def download_software(call: Call) -> None:
+    """Fill a directory for -wheels."""
+    flags, directory = call.options, Path(call.operand())
+    machines = flags.many("arch") or ["x86_64"]
+    save_for_offline_hosts(say, directory, machines, may_compile=flags.on("policies"))
+    say(f"To install from it, pass -wheels={shlex.quote(str(directory))}")
 
 
 def reboot_hosts(call: Call) -> None:
