@@ -146,11 +146,9 @@ class PrivateValues:
 
     hidden: set[str] = field(default_factory=set)
     """The jobs whose values become secrets."""
-    hides_checks: bool = True
 
     jobs: set[str] = field(default_factory=set)
     """The jobs that turn out to have such values."""
-    in_checks: set[str] = field(default_factory=set)
     oversized: set[str] = field(default_factory=set)
 
 
@@ -169,8 +167,6 @@ class StackStorage:
     uploader: Uploader | None = None
     comparer: Comparer | None = None
     """None if the conversion ignores local edits."""
-    mounts_images: bool = False
-    """Whether the cluster supports `image_mount`."""
     creates_volumes: bool = True
     """Whether the token may use volumes that the files do not declare."""
     image_volumes: Callable[[str], Sequence[str] | None] = lambda _: None

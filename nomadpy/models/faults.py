@@ -243,18 +243,6 @@ class StoredFault(Wire, frozen=True, kw_only=True, omit_defaults=True):
     groups: tuple[tuple[FaultMember, ...], ...] = ()
 
     @property
-    def is_extended(self) -> bool:
-        """Whether the fault needs nodes with the feature EXTENDED_FAULTS."""
-        return bool(self.outside or self.groups) or self.status.fault == POWER_CUT
-
-    @property
-    def is_targeted(self) -> bool:
-        """Whether the fault needs nodes with the feature TARGETED_FAULTS."""
-        fault = self.status
-        is_new_kind = fault.fault in (CUT_TO, CUT_FROM, VOLUME_FULL, SYNC)
-        return is_new_kind or fault.stays_down or bool(fault.port)
-
-    @property
     def key(self) -> FaultKey:
         """The row's key."""
         return self.status.namespace, self.status.id

@@ -7,7 +7,7 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.frameworks.framework import ZERO, Size
 from nomadpy.models.jobs.job import Job, find_group
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, RESIZING, pressure_of
+from nomadpy.models.nodes.node import pressure_of
 from nomadpy.scheduler.capacity.fit import first_shortage, usage
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
 from nomadpy.scheduler.decision import ResizeReport
@@ -85,8 +85,6 @@ class Resizes:
 
     def _node_obstacle(self, row: NodeRow, job: Job, growth: Size) -> str:
         node = row.node
-        if RESIZING not in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(","):
-            return f"node {node.name} runs an older version of nomadpy"
         if growth == ZERO:
             return ""
         if growth.memory_mb and "memory" in pressure_of(node):

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Callable, Collection
 
 from nomadpy.api_client.client import Client, Read, escaped
-from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
+from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.polling import poll
 from nomadpy.api_client.routes.grants import visible_grants
 from nomadpy.api_client.routes.lookups import readable
@@ -30,17 +30,12 @@ from nomadpy.models.access.grant import (
     access_error,
     granted_to,
 )
-from nomadpy.models.images import PREFIX
-from nomadpy.models.jobs.job import Job, TaskGroup, all_services
+from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.network.overlay import NO_TUNNEL, NOT_JOINED
-from nomadpy.models.network.service_tags import DNSRR_TAG
 from nomadpy.models.nodes.node import (
-    DNSRR,
     DOCKER_OPTIONS_ATTRIBUTE,
-    FEATURES_ATTRIBUTE,
     KILL_TIMEOUT_ATTRIBUTE,
-    LONG_GRACE_PERIODS,
     DriverInfo,
     NodeListStub,
 )
@@ -124,23 +119,6 @@ def half_of(memory_mb: int) -> int:
     return (nominal_mb >> step << step) * 15 // 32
 
 
-def supports_release_files(client: Client, namespace: str) -> bool:
-    """Whether the cluster has log format 11, which brings `image_mount` and per-release variables.
-
-    Tokens that deploy often cannot read the format, but they can validate a job that needs it.
-    """
-    image = f"{PREFIX}probe@sha256:{'0' * 64}"
-    config = {"image": "probe", "image_mount": [{"image": image, "target": "/probe"}]}
-    group = {"Name": "probe", "Tasks": [{"Name": "probe", "Driver": "docker", "Config": config}]}
-    if namespace != "default" and readable(client, f"/v1/namespace/{escaped(namespace)}") is None:
-        namespace = "default"
-    job = {"ID": "nomadpy-probe", "Namespace": namespace, "TaskGroups": [group]}
-    with ignoring_status(403):
-        result = client.put("/v1/validate/job", {"Job": job}, {"namespace": namespace})
-        return f"{image} not found" in (result.get("Error") or "")
-    return False
-
-
 def may_mount(client: Client, namespace: str, volumes: Collection[str]) -> bool:
     """Whether the token may mount these host volumes.
 
@@ -162,31 +140,6 @@ def node_architecture(client: Client) -> str:
     return (node_attributes(client, nodes[0].id) if nodes else {}).get("cpu.arch", "amd64")
 
 
-def all_nodes_have(client: Client, feature: str) -> bool:
-    """Return whether no node that runs Docker is known to lack an agent feature."""
-    nodes = (readable(client, f"/v1/node/{stub.id}") for stub in docker_nodes(client) or ())
-    return all(
-        feature in node["Attributes"].get(FEATURES_ATTRIBUTE, "").split(",")
-        for node in nodes
-        if node
-    )
-
-
-def warn_of_missing_dnsrr(client: Client, stack: Stack) -> None:
-    """Warn if some nodes would resolve a `dnsrr` service to its virtual address. Raises CliError."""
-    jobs = {
-        job.id
-        for job in stack.jobs
-        for group, _ in job_tasks(job.job)
-        if any(DNSRR_TAG in (service.tags or ()) for service in all_services(group))
-    }
-    if jobs and not all_nodes_have(client, DNSRR):
-        client.warn(
-            f"Warning: the names of {', '.join(sorted(jobs))} should resolve to their instances, "
-            "but some nodes still return a virtual address. Upgrade the cluster."
-        )
-
-
 def warn_of_short_grace(client: Client, stack: Stack) -> None:
     """Warn if a node would kill an imported job's task before its grace period ends. Raises CliError."""
     graces = {
@@ -197,17 +150,12 @@ def warn_of_short_grace(client: Client, stack: Stack) -> None:
     if max(graces.values(), default=0) <= MAX_KILL_TIMEOUT_S:
         return
     for stub in docker_nodes(client) or ():
-        attributes = node_attributes(client, stub.id)
-        is_current = LONG_GRACE_PERIODS in attributes.get(FEATURES_ATTRIBUTE, "").split(",")
-        limit_s = float(
-            attributes.get(KILL_TIMEOUT_ATTRIBUTE, "inf" if is_current else MAX_KILL_TIMEOUT_S)
-        )
+        limit_s = float(node_attributes(client, stub.id).get(KILL_TIMEOUT_ATTRIBUTE, "inf"))
         if jobs := [job for job, grace_s in graces.items() if grace_s > limit_s]:
-            remedy = "Raise" if is_current else "Upgrade the node, or raise"
             client.warn(
                 one_line(
                     f'Node "{stub.name}" may kill {", ".join(jobs)} after {limit_s:g}s, before the grace period '
-                    f"ends. {remedy} its client.max_kill_timeout."
+                    f"ends. Raise its client.max_kill_timeout."
                 )
             )
             return

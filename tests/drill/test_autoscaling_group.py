@@ -4,14 +4,12 @@ import contextlib
 import functools
 import http.server
 import json
+import platform
 import re
-import shutil
 import ssl
 import subprocess
-import tarfile
 import threading
 import time
-from pathlib import Path
 
 import pytest
 from jepsen_style.lab import disks
@@ -19,10 +17,11 @@ from jepsen_style.lab.lab import on_each
 from jepsen_style.lab.lan import GATEWAY
 
 from nomadpy.demo.client import ApiClient
-from tests.support import locked_requirements, partners
+from nomadpy.provisioning.software.offline import build_debian_package
+from tests.support import partners
 from tests.support.drill.drill_load import PROXY_PORT, Stream, fetch_page
 from tests.support.drill.drill_manual import Section, type_in
-from tests.support.drill.laptop import package_index
+from tests.support.drill.laptop import offline_runtime
 from tests.support.drill.production_client import HOST_NAME, request
 from tests.support.real_cluster import group, job
 from tests.support.waiting import wait
@@ -76,21 +75,16 @@ def cloud_init():
 
 
 @contextlib.contextmanager
-def published_wheels(release, directory):
-    """Yield the URL of the manual's wheels.tar."""
-    wheels = shutil.copytree(release.wheels, directory / "wheels")
-    (pip,) = Path("/usr/share/python-wheels").glob("pip-*.whl")
-    build = ("/usr/bin/python3", pip / "pip", "wheel", "-q", "--use-pep517", "--no-deps")
-    offline = ("--disable-pip-version-check", "--no-index", "--find-links", package_index())
-    subprocess.run([*build, *offline, "-w", wheels, "-r", locked_requirements.FILE], check=True)
-    with tarfile.open(directory / "wheels.tar", "w") as archive:
-        archive.add(wheels, "wheels")
+def published_package(directory):
+    """Yield the URL of the Debian package."""
+    package = build_debian_package(platform.machine(), offline_runtime(), directory)
+    package.rename(directory / "nomadpy.deb")
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=directory)
     with http.server.ThreadingHTTPServer((GATEWAY, 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         try:
-            yield f"http://{GATEWAY}:{server.server_port}/wheels.tar"
+            yield f"http://{GATEWAY}:{server.server_port}/nomadpy.deb"
         finally:
             server.shutdown()
             thread.join()
@@ -140,7 +134,7 @@ def web_job(image):
 
 def test_five_machines_join_and_leave_without_a_failed_request_or_an_alert(site, tmp_path):
     tools = {"/srv/cloud-init": cloud_init()}
-    package_index()
+    offline_runtime()
     lab = site.new_lab()
     permanent = [site.current.add_host(lab, f"h{number}") for number in (1, 2, 3)]
     api, tls = create_cluster(permanent)
@@ -160,7 +154,7 @@ def test_five_machines_join_and_leave_without_a_failed_request_or_an_alert(site,
 
     def launch(name, image):
         host = lab.add(name, image=image, read_only=tools)
-        user_data = template.text.replace("https://files.example.org/wheels.tar", url)
+        user_data = template.text.replace("https://files.example.org/nomadpy.deb", url)
         host.write("/var/lib/cloud/seed/nocloud/user-data", user_data.replace("POOL_TOKEN", token))
         host.write("/var/lib/cloud/seed/nocloud/meta-data", f"instance-id: {name}\n")
         host.write("/etc/cloud/cloud.cfg", CLOUD_CONFIG)
@@ -182,7 +176,7 @@ def test_five_machines_join_and_leave_without_a_failed_request_or_an_alert(site,
         )
 
     with contextlib.ExitStack() as stack:
-        url = stack.enter_context(published_wheels(site.current, tmp_path))
+        url = stack.enter_context(published_package(tmp_path))
         senders = (fetch_page, lambda host, number: request(host, tls, "POST", number), note_alerts)
         streams = [Stream(send, lambda: permanent, 0.2) for send in senders]
         for stream in streams:

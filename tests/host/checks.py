@@ -323,7 +323,7 @@ def test_work_and_services_resume_after_a_power_cut(guest):
 
 def test_project_quotas_enforce_the_sizes_of_new_volumes(guest):
     script = Path(__file__).with_name("project_quotas.py").read_text()
-    assert guest.run("/opt/nomadpy/bin/python3 -", stdin=script).split() == ["xfs", "ext4"]
+    assert guest.run("/opt/nomadpy/current/bin/python -", stdin=script).split() == ["xfs", "ext4"]
 
 
 def test_backups_freeze_the_tasks_of_every_driver(guest):
@@ -361,7 +361,7 @@ capability {{
 
 def test_wireguard_tunnels_cross_nat_and_enforce_policy_without_agents(guest):
     script = Path(__file__).with_name("wireguard_kernel.py").read_text()
-    steps = guest.run("/opt/nomadpy/bin/python3 -", stdin=script)
+    steps = guest.run("/opt/nomadpy/current/bin/python -", stdin=script)
     assert steps.split() == ["connected", "rotated", "blocked"]
 
 

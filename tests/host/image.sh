@@ -1,13 +1,13 @@
 #!/bin/bash
 # Builds the Debian 13 guest of `./run test-host`. Run as root.
-# Usage: unshare -m image.sh CACHE CHECKOUT [fresh | released | small | site WHEEL NAME]
+# Usage: unshare -m image.sh CACHE CHECKOUT [fresh | released | small | site]
 # CACHE/base holds Debian and is reused. CACHE/disk.img is rebuilt, with CHECKOUT installed as docs/reference/installation.md describes.
 # A later run with a third argument builds CACHE/fresh.img or CACHE/released.img, for ssh_checks.py, or CACHE/site.img for two_sites.py.
 set -euo pipefail
 cache=$(realpath -m "$1")
 checkout=$(realpath "$2")
 base=$cache/base
-RELEASED=d3f5f849
+RELEASED=8cf0ff64
 PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
     docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
     python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs restic"
@@ -52,67 +52,30 @@ overlay() {
     mount -t overlay overlay -o "lowerdir=$base,upperdir=$cache/$1/upper,workdir=$cache/$1/work" "$root"
 }
 
-# The guest's Python builds the wheels, with this machine's resolver, CA certificates and pip configuration.
-wheels() {
-    overlay build
-    mkdir -p "$root/build" "$root/root/.cache" "$cache/downloads"
-    mount --bind "$cache/downloads" "$root/root/.cache"
-    git -C "$checkout" ls-files -z --cached --others --exclude-standard |
-        tar -C "$checkout" --null --ignore-failed-read -T - -c | tar -C "$root/build" -x
-    [ -d "$cache/$RELEASED" ] || git -C "$checkout" archive --prefix=released/ $RELEASED | tar -C "$root" -x
-    cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
-    [ ! -f /etc/pip.conf ] || cp /etc/pip.conf "$root/etc/"
-    cp /etc/ssl/certs/ca-certificates.crt "$root/tmp/ca.crt"
-    inside "$root" env PIP_CERT=/tmp/ca.crt SSL_CERT_FILE=/tmp/ca.crt NODE_EXTRA_CA_CERTS=/tmp/ca.crt npm_config_cache=/root/.cache/npm sh -ec '
-        cd /build
-        python3 -m venv build-env
-        build-env/bin/pip wheel --use-pep517 -w wheels -r nomadpy/requirements.txt
-        build-env/bin/pip wheel --no-deps -w wheels .
-        [ ! -d /released ] || build-env/bin/pip wheel --no-deps -w /released/wheels /released'
-    [ -d "$cache/$RELEASED" ] || cp -r "$root/released/wheels" "$cache/$RELEASED"
-    rm -rf "$cache/wheels"
-    cp -r "$root/build/wheels" "$cache/wheels"
-    umount -R "$root"
+# CACHE/wheels gets the checkout's archives for -wheels, and its Debian package.
+package() {
+    mkdir -p "$cache/wheels"
+    rm -f "$cache"/wheels/nomadpy*
+    (cd "$checkout" && "${NOMADPY_VENV:-.venv}/bin/python" -c '
+import pathlib, sys
+from nomadpy.provisioning.software import offline
+wheels = pathlib.Path(sys.argv[1])
+offline.save_for_offline_hosts(print, wheels, ["x86_64"])
+offline.build_debian_package("x86_64", wheels, wheels).rename(wheels / "nomadpy.deb")' "$cache/wheels")
 }
 
-# pip runs in a chroot, where it takes seconds; under software emulation it takes minutes.
-install_by_hand() {
-    cp -rT "$cache/wheels" "$root/root/wheels"
-    rm "$root"/root/wheels/nomadpy-*.whl
-    cp "$1"/nomadpy-*.whl "$root/root/wheels"
-    inside "$root" sh -ec '
-        cd /root
-        /usr/bin/python3 -m venv /opt/nomadpy
-        /opt/nomadpy/bin/pip install --no-index --no-deps wheels/*.whl
-        ln -s /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy'
-}
-
-# Compiling is the slowest part of an emulated installation. Python in the guest uses this cache instead, once a check has
-# linked its `seed` to the version's directory. Each entry is checked against the hash of the installed source file.
-bytecode() {
-    printf '[install]\ncompile = false\n' > "$root/etc/pip.conf"
-    printf 'import sys\nif "/versions/" in sys.prefix: sys.pycache_prefix = "/var/cache/bytecode"\n' \
-        > "$root/etc/python3.13/sitecustomize.py"
-    if [ ! -d "$cache/wheels/bytecode" ]; then
-        mkdir "$root/seed"
-        cp "$cache"/wheels/*.whl "$root/seed"
-        inside "$root" sh -ec '
-            for wheel in /seed/*.whl; do python3 -m zipfile -e "$wheel" /seed/lib/python3.13/site-packages; done
-            export PYTHONPYCACHEPREFIX=/bytecode
-            python3 -m compileall -q -f --invalidation-mode checked-hash /seed/lib /usr/lib/python3.13
-            rm -r /seed'
-        mv "$root/bytecode" "$cache/wheels/bytecode"
-    fi
-    cp -r "$cache/wheels/bytecode" "$root/var/cache/bytecode"
+# This runs in a chroot, where it takes seconds; under software emulation it takes minutes.
+install_package() {
+    cp "$cache/wheels/nomadpy.deb" "$root/root"
+    inside "$root" sh -ec 'apt-get install -y /root/nomadpy.deb; rm /root/nomadpy.deb'
 }
 
 # A server without nomadpy or its packages. apt finds them in a local repository.
 fresh() {
     overlay guest
-    bytecode
     cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
     inside "$root" sh -ec '
-        needed="docker.io docker-cli runc containernetworking-plugins nftables wireguard-tools restic python3-pip-whl"
+        needed="docker.io docker-cli runc containernetworking-plugins nftables wireguard-tools restic"
         apt-get purge -y --autoremove $needed
         apt-get update
         mkdir -p /srv/apt/partial
@@ -132,30 +95,34 @@ fresh() {
     disk fresh
 }
 
-# The last release, installed as its manual describes.
+# The last release, installed on the guest's Python with this machine's resolver, CA certificates and pip configuration.
 released() {
     overlay guest
-    bytecode
-    install_by_hand "$cache/$RELEASED"
+    git -C "$checkout" archive --prefix=released/ $RELEASED | tar -C "$root/tmp" -x
+    cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
+    [ ! -f /etc/pip.conf ] || cp /etc/pip.conf "$root/etc/"
+    cp /etc/ssl/certs/ca-certificates.crt "$root/tmp/ca.crt"
+    inside "$root" env PIP_CERT=/tmp/ca.crt SSL_CERT_FILE=/tmp/ca.crt NODE_EXTRA_CA_CERTS=/tmp/ca.crt sh -ec '
+        cd /tmp/released
+        /usr/bin/python3 -m venv /opt/nomadpy
+        /opt/nomadpy/bin/pip install --use-pep517 -r nomadpy/requirements.txt
+        /opt/nomadpy/bin/pip install --no-deps .
+        ln -s /opt/nomadpy/bin/nomadpy /usr/local/bin/nomadpy
+        rm -r /tmp/released'
     disk released
 }
 
-# A server with every package, and with a wheel installed where setup over SSH would put the version of that name.
+# A server with every package, including the checkout's, which setup over SSH then finds installed.
 site() {
     overlay guest
     cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
-    mkdir -p "$root/root/wheels" "$root/etc/systemd/system.conf.d"
-    cp "$cache"/wheels/*.whl "$root/root/wheels"
-    rm "$root"/root/wheels/nomadpy-*.whl
-    cp "$1" "$root/root/wheels"
+    mkdir -p "$root/etc/systemd/system.conf.d"
     printf '[Manager]\nDefaultEnvironment=AWS_EC2_METADATA_DISABLED=true\n' > "$root/etc/systemd/system.conf.d/site.conf"
     inside "$root" sh -ec '
         apt-get update
         apt-get install -y --no-install-recommends conntrack haproxy keepalived rsync
-        systemctl disable haproxy keepalived
-        /usr/bin/python3 -m venv "$0"
-        "$0/bin/pip" install --no-index --no-deps /root/wheels/*.whl
-        touch "$0/.complete"' "/opt/nomadpy/versions/$2"
+        systemctl disable haproxy keepalived'
+    install_package
     disk site
 }
 
@@ -164,7 +131,7 @@ small() {
     overlay guest
     cp --remove-destination /etc/resolv.conf /etc/hosts "$root/etc/"
     inside "$root" sh -ec 'apt-get update; apt-get install -y --no-install-recommends conntrack haproxy rsync; systemctl disable haproxy'
-    install_by_hand "$cache/wheels"
+    install_package
     disk small
 }
 
@@ -189,20 +156,20 @@ disk() {
     rm -f "$cache/$1.img"
     mke2fs -q -t ext4 -d "$root" "$cache/$1.img" 8G
     umount "$root"
-    rm -rf --one-file-system "$cache/build" "$cache/guest"
+    rm -rf --one-file-system "$cache/guest"
 }
 
 mkdir -p "$cache"
 case ${3:-} in
     fresh) fresh ;;
-    site) site "$4" "$5" ;;
+    site) site ;;
     released) released ;;
     small) small ;;
     *)
         base
-        wheels
+        package
         overlay guest
-        install_by_hand "$cache/wheels"
+        install_package
         disk disk
         ;;
 esac

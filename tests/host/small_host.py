@@ -231,7 +231,7 @@ def test_the_platforms_share_is_enough_and_survives_a_reload(guest):
 def test_a_changed_share_reaches_the_running_slices(guest):
     for platform_mb, limits_mb in ((300, [727, 240]), (448, [608, 359])):
         script = f"from nomadpy.daemon import systemd; systemd._write_limits(systemd.Share(967, {platform_mb}))"
-        guest.run("/opt/nomadpy/bin/python3 -", script)
+        guest.run("/opt/nomadpy/current/bin/python -", script)
         assert slice_limits_mb(guest) == limits_mb
 
 

@@ -7,13 +7,13 @@ import contextlib
 import os
 import subprocess
 import sys
-import zipfile
 from pathlib import Path
 
-from nomadpy.provisioning.software.bundle import Bundle
+from nomadpy.version import build_version
 from tests.host import jobs
 from tests.host.checks import submit, unit, until_served, until_status
 from tests.host.guest import Guest
+from tests.support.drill.drill_releases import PREVIOUS_VERSION
 
 IMPORT_IMAGE = (
     "systemctl start docker; mkdir -p box/bin; cp /bin/busybox box/bin/;"
@@ -37,26 +37,19 @@ services:
 class Laptop:
     def __init__(self, guest, home):
         self.home = home
-        (wheel,) = guest.cache.glob("wheels/nomadpy-*.whl")
-        with zipfile.ZipFile(wheel) as archive:
-            archive.extractall(home / "site")
-        self.bundle = Bundle(root=home / "site")
         self.flags = (
-            f"-wheels={wheel.parent}",
+            f"-wheels={guest.cache}/wheels",
             f"-ssh-option=IdentityFile={guest.cache}/key",
             f"-ssh-option=UserKnownHostsFile={home}/known_hosts",
             "-ssh-option=StrictHostKeyChecking=accept-new",
             "-ssh-option=ConnectTimeout=120",
         )
-        cache = "/var/cache/bytecode/opt/nomadpy/versions"
-        guest.run(f"mkdir -p {cache}; ln -s /var/cache/bytecode/seed {cache}/{self.bundle.name}")
 
     def nomadpy(self, *arguments):
         """Run a command that must succeed, and return its output. With `pytest -s`, it also streams."""
         variables = {
             "PATH": os.environ["PATH"],
             "HOME": str(self.home),
-            "PYTHONPATH": str(self.home / "site"),
             "DOCKER_HOST": f"unix://{self.home}/no-docker",
         }
         script = 'set -o pipefail; "$@" 2>&1 | tee output'
@@ -131,20 +124,20 @@ def test_an_upgrade_from_the_last_release_keeps_every_task_running(tmp_path):
         tasks = "pgrep -f '^busybox httpd'"
         pids, before = guest.run(tasks), guest.api("cluster/status")
         assert len(pids.split()) == 3
-        assert before["Servers"][0]["Version"] == "0.1.0+gd3f5f849"
+        assert before["Servers"][0]["Version"] == PREVIOUS_VERSION
 
         # On an existing cluster, this only saves a context.
         init = ("-ssh", guest.destination, "-tunnel", "-install-packages=false")
         laptop.nomadpy("cluster", "init", *init, *laptop.flags)
         laptop.nomadpy("cluster", "upgrade", "-timeout=10m", *laptop.flags)
         after = guest.api("cluster/status")
-        assert after["Servers"][0]["Version"] == laptop.bundle.version
+        assert after["Servers"][0]["Version"] == build_version()
         assert after["Upgrade"]["LogFormat"] == before["Upgrade"]["LogFormat"]
         assert "/opt/nomadpy/current/bin/nomadpy" in unit(guest, "ExecStart")
         until_served(guest)
         assert guest.run(tasks) == pids
 
-        laptop.nomadpy("cluster", "upgrade", "-timeout=10m", "-to=0.1.0+gd3f5f849")
-        assert "gd3f5f849" in guest.run("nomadpy version")
+        laptop.nomadpy("cluster", "upgrade", "-timeout=10m", f"-to={PREVIOUS_VERSION}")
+        assert PREVIOUS_VERSION in guest.run("nomadpy version")
         until_served(guest)
         assert guest.run(tasks) == pids

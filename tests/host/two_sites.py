@@ -13,7 +13,6 @@ from pathlib import Path
 from jepsen_style.lab.lab import on_each
 from jepsen_style.lab.providers import PROVIDERS, WEB_ONLY, running_site
 
-from nomadpy.provisioning.software.bundle import Bundle
 from tests.host.guest import Guest
 from tests.support.drill.default_site import default_site
 from tests.support.drill.production_client import HOST_NAME, request
@@ -66,18 +65,16 @@ class Server(Guest):
             self.cut_power()
 
 
-def build_disk(cache, directory):
-    bundle, script = Bundle(), Path(__file__).with_name("image.sh")
-    wheel = directory / bundle.wheel
-    wheel.write_bytes(dict(bundle.files())[bundle.wheel])
+def build_disk(cache):
+    script = Path(__file__).with_name("image.sh")
     with (cache / "build-site.log").open("w") as log:
-        command = ["unshare", "-m", script, cache, script.parents[2], "site", wheel, bundle.name]
+        command = ["unshare", "-m", script, cache, script.parents[2], "site"]
         assert subprocess.call(command, stdout=log, stderr=log) == 0, f"see {log.name}"
 
 
 def test_the_readme_commands_deploy_across_nat(tmp_path):
     cache = Path(os.environ["NOMADPY_HOST_CACHE"])
-    build_disk(cache, tmp_path)
+    build_disk(cache)
 
     @contextlib.contextmanager
     def rent(laptop):

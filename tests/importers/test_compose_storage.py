@@ -29,9 +29,7 @@ class Uploads:
 
 
 def convert(volumes, deployed=None, extra="", cluster=OLD_NODES, **options):
-    storage = StackStorage(
-        deployed or Deployed(), uploader=Uploads(), mounts_images=True, **options
-    )
+    storage = StackStorage(deployed or Deployed(), uploader=Uploads(), **options)
     text = f"services:\n  a: {{image: i, ports: [80], volumes: {volumes}}}\n  {extra}"
     result = imported(
         "compose",

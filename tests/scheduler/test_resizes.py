@@ -132,12 +132,6 @@ def test_advice_names_the_size_that_fits_in_place():
     assert group.suggestions[0].endswith("It would fit with memory <= 1,000")
 
 
-def test_an_older_client_would_ignore_a_resize_so_its_allocation_is_replaced():
-    kept, notes, warning = update(world_of("a", attributes={}), database(), database(400))
-    assert (kept, notes) == (0, [REPLACE])
-    assert "older version" in warning
-
-
 def test_a_node_under_memory_pressure_has_no_room():
     world = world_of("a")
     world.deploy(database())

@@ -95,7 +95,7 @@ def converted(directory):
     inputs = Sources(paths=[os.path.join(directory, "compose.yaml")], name="s").inputs()
     images = DataImages(None, "default")
     images.dry_run, inputs.compose_semantics, inputs.environment = True, True, {}
-    inputs.storage = lambda _: StackStorage(uploader=images, mounts_images=True)
+    inputs.storage = lambda _: StackStorage(uploader=images)
     return Imported(*convert("compose", inputs))
 
 

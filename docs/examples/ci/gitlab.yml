@@ -4,7 +4,8 @@
 default:
   before_script:
     - tools=$(mktemp -d) && trap 'rm -rf "$tools"' EXIT
-    - python3 -m venv "$tools" && "$tools/bin/pip" install --quiet "$NOMADPY_SOURCE"
+    - python3 -m venv "$tools" && "$tools/bin/pip" install --quiet uv
+    - UV_TOOL_DIR="$tools" UV_TOOL_BIN_DIR="$tools/bin" "$tools/bin/uv" tool install --quiet --python 3.15 "$NOMADPY_SOURCE"
     - export PATH="$tools/bin:$PATH" NOMADPY_CONFIG_DIR="$tools/config"
     - |
       set --

@@ -394,7 +394,7 @@ class Bind:
 
     def _as_image(self, file: str = "") -> list[Mount]:
         uploader = self._storage.uploader
-        if uploader is None or not self._storage.mounts_images or not self._can_upload():
+        if uploader is None or not self._can_upload():
             return []
         self._storage.paths[self._key] = Backing("files", self._volume)
         tree = self._scan()

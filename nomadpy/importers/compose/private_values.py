@@ -52,12 +52,10 @@ def hide_values(project: Project, workloads: dict[str, Workload]) -> None:
             for check in container.checks:
                 test = service["healthcheck"]["test"]
                 if _has_variables(test):
-                    values.in_checks.add(workload.id)
-                    if values.hides_checks:
-                        shell = SHELL if check.command[: len(SHELL)] == SHELL else []
-                        check.command = shell + _words(
-                            container, "healthcheck", check.command[len(shell) :], test
-                        )
+                    shell = SHELL if check.command[: len(SHELL)] == SHELL else []
+                    check.command = shell + _words(
+                        container, "healthcheck", check.command[len(shell) :], test
+                    )
         if hidden == group.containers:
             continue
         values.jobs.add(workload.id)

@@ -43,8 +43,6 @@ from nomadpy.stacks.cluster import (
     may_mount,
     may_run_docker,
     node_architecture,
-    supports_release_files,
-    warn_of_missing_dnsrr,
 )
 from nomadpy.stacks.data_changes import replaces_allocations, written_files
 from nomadpy.stacks.deployed import StackState, read_stack
@@ -103,7 +101,6 @@ class ComposeConversion:
         self._moving_in.check(storage)
         check_edits(draft, self.state, storage)
         self._warn_of_overrides(storage, tasks)
-        warn_of_missing_dnsrr(self._client, draft)
 
     def _warn_of_overrides(self, storage: StackStorage, tasks: set[str]) -> None:
         """A pipeline's old copy of a password must not silently replace a rotated one."""
@@ -238,18 +235,11 @@ class ComposeConversion:
                 only(self._convert(provide, values)[0], job_ids)
             ),
             is_replaced=self._is_replaced,
-            supports_releases=lambda: self._supports_release_files,
             warn=self._warn,
         ).stack()
 
     def _with_variables(self, stack: Stack) -> Stack:
         if not any(variable.imported for variable in stack.variables):
-            return stack
-        if not self._supports_release_files:
-            self._warn(
-                "Mounted files and secrets change in place and cannot be rolled back until every "
-                "server is upgraded and you run `nomadpy cluster finalize`."
-            )
             return stack
         return with_release_variables(
             self._client, stack, lambda: SystemEntropy().token_bytes(6).hex(), self._warn
@@ -319,7 +309,6 @@ class ComposeConversion:
             ),
             comparer=self._comparer if state.can_record and not options.saved else None,
             uninspected=self._uninspected,
-            mounts_images=self._supports_release_files,
             creates_volumes=self._creates_volumes,
             image_volumes=self._image_volumes.get,
             frozen_tasks=tasks - state.record.protected_tasks - self._replaced_tasks,
@@ -334,10 +323,6 @@ class ComposeConversion:
     @cached_property
     def _comparer(self) -> MountComparer:
         return MountComparer(self._client, self.state, self._images)
-
-    @cached_property
-    def _supports_release_files(self) -> bool:
-        return supports_release_files(self._client, self._namespace)
 
     @cached_property
     def _can_share_several_gpus(self) -> bool:

@@ -16,7 +16,6 @@ from nomadpy.jobspec.data_mounts import data_mounts
 from nomadpy.models.jobs.health import UNHEALTHY
 from nomadpy.models.jobs.stack_meta import FRESH_CONTAINERS_KEY
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.stacks.cluster import supports_release_files
 from nomadpy.stacks.data_changes import replaces_allocations
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.jobs import stack_jobs
@@ -178,8 +177,6 @@ def with_versioned_secrets(client: Client, stack: Stack) -> Stack:
     namespaces = {job.namespace for job in stack.jobs}
     # Only a stack in one namespace has releases.
     if len(namespaces) > 1 or not any(variable.imported for variable in stack.variables):
-        return stack
-    if not supports_release_files(client, namespaces.pop()):
         return stack
     return with_release_variables(
         client, stack, lambda: SystemEntropy().token_bytes(6).hex(), client.warn

@@ -19,7 +19,6 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.stacks.apply import remove
 from nomadpy.stacks.building.sources import Sources
-from nomadpy.stacks.cluster import supports_release_files
 from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.reporting.probes import resolve
 from nomadpy.stacks.stopping import stop_in_order
@@ -99,12 +98,6 @@ def expiring(client: Client, stack: str, branch: str, ttl_ns: int) -> Iterator[N
     """Make a preview expire after its deployment, even one that fails or is killed. Raises CliError."""
     if not 0 < ttl_ns <= _MAX_TTL_NS:
         raise UsageError("-ttl must be a duration of up to 8760h, such as 72h")
-    # Servers gained both features with the same log format.
-    if not supports_release_files(client, client.settings.namespace or "default"):
-        raise CliError(
-            "No changes were made: previews cannot expire until every server is upgraded and you run "
-            "`nomadpy cluster finalize`."
-        )
     set_expiry(client, stack, branch, SystemClock.now_ns() + max(ttl_ns, _HOUR_NS))
     yield
     expiry = set_expiry(client, stack, branch, SystemClock.now_ns() + ttl_ns)

@@ -8,8 +8,6 @@ from nomadpy.api_client.errors import ApiError
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.stack_storage import PrivateValues
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.nodes.node import RESTORED_SECRETS
-from nomadpy.stacks.cluster import all_nodes_have
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.release_files import values_path
 
@@ -26,7 +24,6 @@ class ValueHider:
     deployed: dict[str, Job]
     build: Callable[[PrivateValues], Stack]
     is_replaced: Callable[[JobText], bool]
-    supports_releases: Callable[[], bool]
     warn: Callable[[str], None]
 
     def stack(self) -> Stack:
@@ -36,20 +33,14 @@ class ValueHider:
         jobs = [job for job in plain.jobs if job.id in found.jobs]
         obstacles = {job.id: self._obstacle(job, found) for job in jobs}
         hidden = {job_id for job_id, obstacle in obstacles.items() if not obstacle}
-        checked = sorted(hidden & found.in_checks)
-        hides_checks = not checked or all_nodes_have(self.client, RESTORED_SECRETS)
-        if not hides_checks:
-            self.warn(
-                f"Variables in the health checks of {', '.join(checked)} stay in the job until every node is upgraded."
-            )
-        stack = self.build(PrivateValues(hidden, hides_checks)) if hidden else plain
+        stack = self.build(PrivateValues(hidden)) if hidden else plain
         # Unchanged values are already stored, so they need no write access.
         unsaved = hidden & {variable.job for variable in stack.variables if variable.imported}
         if denied := {
             job.id for job in jobs if job.id in unsaved and not self._may_use(job, write=True)
         }:
             obstacles |= dict.fromkeys(denied, _NO_ACCESS)
-            stack = self.build(PrivateValues(hidden - denied, hides_checks))
+            stack = self.build(PrivateValues(hidden - denied))
         self._report(jobs, obstacles)
         return stack
 
@@ -59,8 +50,6 @@ class ValueHider:
             return "they do not fit in 64 KiB along with the service's secrets and small files"
         if not self._may_use(job, write=False):
             return _NO_ACCESS
-        if not self.supports_releases():
-            return "moving them requires a finalized upgrade; run `nomadpy cluster finalize`"
         is_running = self._was_plain(job) and self.deployed[job.id].status != "dead"
         if is_running and not self.is_replaced(job):
             return "moving them would restart the service; its next update does that"

@@ -38,10 +38,7 @@ SETTLE_S = 150
 
 
 def rent(laptop, name):
-    mounts = {
-        "/srv/apt-new": disks.upgrade_repository("bookworm", "trixie"),
-        "/srv/pypi-new": package_index("trixie"),
-    }
+    mounts = {"/srv/apt-new": disks.upgrade_repository("bookworm", "trixie")}
     host = laptop.rent_server(name, "provisioned", suite="bookworm", read_only=mounts)
     host.limit_memory(2048)
     return host
@@ -57,7 +54,7 @@ def running_year(logs):
     # Downloads must precede the private network.
     base_archive(Django.packages)
     disks.upgrade_repository("bookworm", "trixie")
-    package_index("trixie")
+    package_index("bookworm")
     mc = partner("mc", "minio-client", from_path=False)
     with default_site(logs, rent=three_hosts) as site, s3_server("minio", GATEWAY, tls=True) as s3:
         year = Year(site, s3, mc)

@@ -20,7 +20,6 @@ from nomadpy.restore.journal import timestamp
 from tests.drill.test_default_upgrade import versions
 from tests.drill.test_distribution_upgrade import (
     APT,
-    offer_new_wheels,
     python_of,
     remove_old_python,
     upgrade,
@@ -331,12 +330,11 @@ def update_haproxy_and_docker(year):
 
 def upgrade_the_distribution(year):
     for host in year.site.hosts:
-        offer_new_wheels(host)
         upgrade(host)
         remove_old_python(host)
         host.reboot()
         wait(year.site.has_every_host, f"{host.name} to return")
-        assert python_of(host) == "python3.13"
+        assert python_of(host) == "python3.15"
 
 
 def restore_every_backup_as_a_test(year):

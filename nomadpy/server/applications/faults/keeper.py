@@ -26,7 +26,6 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.faults.targets import (
-    can_inject,
     destination_of,
     member_destinations,
     nodes_of,
@@ -169,10 +168,6 @@ class FaultKeeper(Duty):
 
         async def call(node_id: str) -> None:
             name = node.name if (node := state.node(node_id)) else node_id
-            if node and not can_inject(node, row):
-                errors.append(f"node {name} needs an upgrade for this fault")
-                reports.append(ServiceFaultProgress())
-                return
             order = ServiceFaultOrder(
                 node_id=node_id,
                 stored=row,

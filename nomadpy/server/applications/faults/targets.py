@@ -26,7 +26,6 @@ from nomadpy.models.faults import (
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.service import Service
-from nomadpy.models.nodes.node import EXTENDED_FAULTS, FEATURES_ATTRIBUTE, TARGETED_FAULTS, Node
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
 from nomadpy.state.reads import Reads
@@ -123,14 +122,6 @@ def _member(state: Reads, namespace: str, spec: ServiceFaultSpec) -> FaultMember
         )
     replica = _replica(spec, allocs) if spec.replica else ("", "")
     return FaultMember(job=spec.injected_job, replica=replica)
-
-
-def can_inject(node: Node, row: StoredFault) -> bool:
-    """Whether a node understands a fault. An older one would confirm it without injecting it."""
-    features = (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
-    if row.is_targeted:
-        return TARGETED_FAULTS in features
-    return not row.is_extended or EXTENDED_FAULTS in features
 
 
 def nodes_of(state: Reads, row: StoredFault) -> tuple[str, ...]:

@@ -12,8 +12,6 @@ from nomadpy.models.nodes.host_volume import (
 )
 from nomadpy.models.nodes.node import (
     ALL_POOL,
-    FEATURES_ATTRIBUTE,
-    SHARED_VOLUME_NAMES,
     Node,
     is_disposable,
 )
@@ -298,7 +296,7 @@ def name_conflict(snapshot: Snapshot, volume: HostVolume, node: Node) -> str:
         for other in others
         if other.name == volume.name and other.namespace != volume.namespace
     ]
-    if namesakes and (problem := _sharing_problem(volume, node, namesakes)):
+    if namesakes and (problem := _sharing_problem(volume, namesakes)):
         return f'it already has a host volume "{volume.name}" in another namespace, and {problem}'
     existing = find_volume(node.host_volumes, volume.namespace, volume.name)
     if existing is not None and existing.id not in (volume.id, *(other.id for other in namesakes)):
@@ -315,9 +313,7 @@ def name_conflict(snapshot: Snapshot, volume: HostVolume, node: Node) -> str:
     return ""
 
 
-def _sharing_problem(volume: HostVolume, node: Node, namesakes: list[HostVolume]) -> str:
-    if SHARED_VOLUME_NAMES not in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(","):
-        return "must be upgraded to keep them apart"
+def _sharing_problem(volume: HostVolume, namesakes: list[HostVolume]) -> str:
     if not all(can_share_name(volume.plugin_id, other.plugin_id) for other in namesakes):
         return "an external plugin could give both the same storage"
     return ""

@@ -119,9 +119,7 @@ class ImageCopier(Duty):
                 continue
             for fetch in choices:
                 node = state.node(fetch.node_id)
-                if node is None or not (
-                    releases.runs_docker(node) and releases.supports_pins(node)
-                ):
+                if node is None or not releases.runs_docker(node):
                     continue
                 is_free = node.id not in self._running and len(self._running) < MAX_FETCHES
                 if is_free and self._attempts[fetch].due_s <= now_s:

@@ -148,10 +148,6 @@ class ImagePins:
             for node in state.nodes()
             if releases.runs_docker(node) and (pools is None or allows(pools, node.node_pool))
         ]
-        if not all(map(releases.supports_pins, nodes)):
-            raise InvalidRequestError(
-                "some nodes run an earlier version: run `nomadpy cluster upgrade`"
-            )
         users = {alloc.node_id for alloc in allocs}
         default_pool = (pools and pools.default) or DEFAULT_POOL
         nodes.sort(key=lambda node: (node.id not in users, node.node_pool != default_pool))

@@ -20,7 +20,7 @@ from nomadpy.models.images import PREFIX, Image, images_of_group
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PINNED_IMAGES, Node
+from nomadpy.models.nodes.node import Node
 from nomadpy.server.storage.blob_store import has_full_disk
 from nomadpy.server.storage.images.decide import NamespaceImages, ready_nodes
 from nomadpy.state.engine.table import select, values
@@ -79,11 +79,6 @@ def runs_docker(node: Node) -> bool:
     return node.status == "ready" and driver is not None and driver.healthy
 
 
-def supports_pins(node: Node) -> bool:
-    """Whether the node's agent is recent enough."""
-    return PINNED_IMAGES in (node.attributes or {}).get(FEATURES_ATTRIBUTE, "").split(",")
-
-
 def has_started(alloc: Allocation, task: str) -> bool:
     """Whether the task has run at least once, which proves that its node had its image."""
     state = (alloc.task_states or {}).get(task)
@@ -120,7 +115,7 @@ def missing_copies(reads: Reads, wanted: set[Origin]) -> Iterator[list[Fetch]]:
             nodes = [node for node in store.usable.values() if runs_docker(node)]
             nodes = [node for node in nodes if platform_of(node) == platform_of(nodes[0])][:2]
         choices: dict[str, list[Fetch]] = {}
-        for node in filter(supports_pins, filter(runs_docker, nodes)):
+        for node in filter(runs_docker, nodes):
             if (platform := platform_of(node)) not in present and not has_full_disk(node):
                 choices.setdefault(platform, []).append(Fetch(*origin, node.id, platform))
         yield from choices.values()

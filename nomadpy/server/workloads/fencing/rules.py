@@ -7,7 +7,6 @@ from nomadpy.models.allocations.lease import Lease, has_exited, lease_s
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.host_volume import source_of
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, FENCING, Node
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.schema import LEASES
@@ -34,9 +33,7 @@ def fence_of(snapshot: Snapshot, alloc: Allocation) -> Fence:
     if has_exited(alloc):
         return Fence("stopped")
     lease = snapshot.rows(LEASES).get(alloc.id)
-    node = snapshot.node(alloc.node_id)
-    was_downgraded = node is not None and not supports_leases(node)
-    if lease is None or not lease.enforced or was_downgraded or lease_s(alloc) is None:
+    if lease is None or not lease.enforced or lease_s(alloc) is None:
         return Fence("unfenced")
     # Until the servers give up on the allocation, its node can acquire the lease again.
     if lease.expired and terminal(alloc):
@@ -87,17 +84,10 @@ def is_withheld(snapshot: Snapshot, alloc: Allocation) -> bool:
     """Whether to hide a blocked allocation from its client, which would start it without requesting a lease."""
     if not len(snapshot.rows(LEASES)) or alloc.task_states or terminal(alloc):
         return False
-    requests_lease = lease_s(alloc) and supports_leases(snapshot.node(alloc.node_id))
-    return not requests_lease and blocking_lease(snapshot, alloc) is not None
+    return not lease_s(alloc) and blocking_lease(snapshot, alloc) is not None
 
 
 def is_obsolete(snapshot: Snapshot, lease: Lease) -> bool:
     """Whether the record can be deleted. An expired lease stays with its allocation, as proof that it stopped."""
     alloc = snapshot.alloc(lease.alloc_id)
     return lease.expired if alloc is None else has_exited(alloc) or lease_s(alloc) is None
-
-
-def supports_leases(node: Node | None) -> bool:
-    """Whether the node's client requests leases."""
-    attributes = (node.attributes if node else None) or {}
-    return FENCING in attributes.get(FEATURES_ATTRIBUTE, "").split(",")

@@ -13,7 +13,6 @@ from nomadpy.models.calls.service_faults import ServiceFaultProgress, ServiceFau
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.faults import NodeFault
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-from nomadpy.models.nodes.node import FEATURES, FEATURES_ATTRIBUTE
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import faults
 from nomadpy.runtime.errors import (
@@ -245,34 +244,6 @@ async def test_the_number_of_faults_and_of_their_allocations_is_limited(monkeypa
         await start(world, "cut=web#0")
         with pytest.raises(ConflictError, match="stop one first"):
             await start(world, "cut=db")
-
-
-async def set_features(world, features):
-    for node in world.nodes:
-        attributes = {**node.node.attributes, FEATURES_ATTRIBUTE: features}
-        await node.register(attributes=attributes)
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "cut=web/pay.example:443",
-        "split=web/db",
-        "power-cut=web",
-        "cut=web/db:5432",
-        "cut-to=web",
-        "volume-full=web",
-    ],
-)
-async def test_the_newer_faults_need_upgraded_nodes(text):
-    async with cluster() as world:
-        await set_features(world, "")
-        with pytest.raises(InvalidRequestError, match="needs an upgrade for this fault"):
-            await start(world, text)
-        assert holders(world) == []
-        await set_features(world, FEATURES)
-        await start(world, text)
-        assert sum(bool(injector.started) for injector in world.injectors) >= 2
 
 
 async def test_a_split_outlives_its_leader_and_excludes_other_network_faults_on_its_members():

@@ -17,7 +17,6 @@ from nomadpy.models.nodes.host_volume import (
     TaskGroupHostVolumeClaim,
 )
 from nomadpy.models.nodes.node import (
-    FEATURES_ATTRIBUTE,
     DrainSpec,
     HostVolumeInfo,
     NodePool,
@@ -33,7 +32,6 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
 )
-from tests.support.server.kv_client import KVClient
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, running
 
 MKDIR = {"plugins.host_volume.mkdir.version": "0.0.1"}
@@ -669,14 +667,3 @@ async def test_group_can_move_after_its_claim_is_deleted() -> None:
         (alloc,) = await world.until(other.node.wanted, "the job to be placed")
         (row,) = await world.get(host_volumes.LIST_CLAIMS)
         assert (row["VolumeID"], row["AllocID"]) == (second.id, alloc.id)
-
-
-async def test_namespaces_share_a_name_only_on_an_upgraded_node() -> None:
-    attributes = MKDIR | {FEATURES_ATTRIBUTE: ""}
-    async with (
-        running() as world,
-        volume_node(world, attributes=attributes),
-    ):
-        await KVClient(world).namespace("b")
-        await create(world, volume_request(namespace="b"), namespace="b")
-        assert "must be upgraded" in await rejection(world, volume_request())

@@ -19,7 +19,7 @@ from nomadpy.models.calls.images import ImageResolveRequest
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.image_pins import MAX_LOOKUPS, PIN_KEY, ImagePin, TagQuery, TagResult
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, PRESSURE_ATTRIBUTE, DriverInfo
+from nomadpy.models.nodes.node import PRESSURE_ATTRIBUTE, DriverInfo
 from nomadpy.models.stacks.history import kept_images
 from nomadpy.rpc.methods import images
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
@@ -282,7 +282,5 @@ async def test_any_upgraded_node_that_reaches_the_registry_resolves_a_tag(tmp_pa
             assert (await resolve())["Pins"]
         docker.unreachable_from = set(cluster.nodes)
         assert (await resolve())["Problem"] == "connection refused"
-        await set_attributes(cluster.nodes[node_id], {FEATURES_ATTRIBUTE: ""})
-        assert "cluster upgrade" in (await resolve())["Problem"]
         with pytest.raises(InvalidRequestError, match="at most"):
             await resolve(MAX_LOOKUPS + 1)

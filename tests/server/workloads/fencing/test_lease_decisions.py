@@ -13,13 +13,12 @@ from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.calls import LeaseRequest
 from nomadpy.models.jobs.job import Job, TaskGroup, VolumeRequest
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, FENCING, Node
+from nomadpy.models.nodes.node import Node
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.workloads.fencing import keeper, rules
 from nomadpy.state.schema import LEASES
 
-NODE = Node(id="n", secret_id="s", attributes={FEATURES_ATTRIBUTE: f"other,{FENCING}"})
-OLD_NODE = Node(id="n", secret_id="s")
+NODE = Node(id="n", secret_id="s")
 
 
 def alloc(name="a", *, leased=True, volumes=None, **fields):
@@ -69,7 +68,6 @@ LOST, EXITED = alloc(client_status="lost"), alloc(client_status="complete")
         (state(LOST, lease()), "leased"),
         (state(LOST, lease(expired=True)), "stopped"),
         (state(LOST, lease(expired=True), node=None), "stopped"),
-        (state(LOST, lease(expired=True), node=OLD_NODE), "unfenced"),
         (state(LOST, lease(expired=True, enforced=False)), "unfenced"),
         (state(alloc(), lease(expired=True)), "leased"),
         (state(alloc(leased=False), lease()), "unfenced"),
@@ -110,7 +108,6 @@ def test_a_lease_guards_the_volumes_that_are_written():
     ("successor", "snapshot", "is_withheld"),
     [
         (alloc("next", leased=False), state(lease()), True),
-        (alloc("next"), state(lease(), node=OLD_NODE), True),
         (alloc("next"), state(lease()), False),
         (alloc("next", leased=False), state(lease(expired=True)), False),
         (alloc("next", leased=False), state(), False),
