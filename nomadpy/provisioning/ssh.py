@@ -63,7 +63,7 @@ _SHELL = (
     f'set -- "$(command -v $python)" -I -c {shlex.quote(_START)}; break; fi; done; '
     f'[ "$(id -u)" = 0 ] || set -- sudo -H -S -p "$(printf "{_PASSWORD}\n ")" "$@"; exec "$@"'
 )
-_LOADER = """
+_LOADER = """import sys
 package = sys.modules[{package!r}] = type(sys)({package!r})
 for name, source in {sources!r}.items():
     module = type(sys)(package.__name__ + "." + name)

@@ -6,7 +6,7 @@ import os
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Self, Unpack
+from typing import Any, Literal, Self, Unpack
 
 from nomadpy.api_client.client import ANSWER_S, Settings, escaped
 from nomadpy.api_client.errors import CliError
@@ -35,10 +35,16 @@ from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment
 from nomadpy.sdk._runs import RunOptions
 from nomadpy.sdk._transport import Transport, decode, discover_settings
 from nomadpy.sdk._waiting import Progress, job_path
-
-if TYPE_CHECKING:
-    from nomadpy.stacks.operations.status import ReleaseSummary
-    from nomadpy.stacks.plan import StackPlan
+lazy from nomadpy.api_client.monitoring.placement import failures
+lazy from nomadpy.jobspec.diff_text import diff_lines
+lazy from nomadpy.local.application import application_files
+lazy from nomadpy.local.hcl_job import Variables
+lazy from nomadpy.sdk._stacks import connect, deploy
+lazy from nomadpy.stacks.building.project import plan_project
+lazy from nomadpy.stacks.building.sources import Sources
+lazy from nomadpy.stacks.operations.rollback import plan_rollback
+lazy from nomadpy.stacks.operations.status import ReleaseSummary, list_releases, require_history
+lazy from nomadpy.stacks.plan import StackPlan
 
 DEFAULT_TIMEOUT = timedelta(minutes=15)
 """Longer than a deployment's default progress deadline, so that the deployment's own failure is reported."""
@@ -100,9 +106,6 @@ class Client(BaseClient):
 
     def plan(self, job: Job) -> Plan:
         """Validate a job, and return what running it would change."""
-        from nomadpy.api_client.monitoring.placement import failures
-        from nomadpy.jobspec.diff_text import diff_lines
-
         self._check(job)
         transport, path = self._transport, f"{job_path(job.id)}/plan"
         response = transport.retry(
@@ -340,12 +343,6 @@ class Client(BaseClient):
         progress: Listener | None = None,
     ) -> StackPlan:
         """Return what `nomadpy up` would change. This builds and uploads images, but changes no job or volume."""
-        from nomadpy.local.application import application_files
-        from nomadpy.local.hcl_job import Variables
-        from nomadpy.sdk._stacks import connect
-        from nomadpy.stacks.building.project import plan_project
-        from nomadpy.stacks.building.sources import Sources
-
         with connect(self._transport, progress) as client:
             sources = Sources(
                 paths=application_files([os.fspath(file) for file in files]),
@@ -377,9 +374,6 @@ class Client(BaseClient):
         run_migrations: bool = False,
     ) -> StackPlan | None:
         """Return what `nomadpy stack rollback` would change, or None if the stack is already on that release."""
-        from nomadpy.sdk._stacks import connect
-        from nomadpy.stacks.operations.rollback import plan_rollback
-
         with connect(self._transport) as client:
             return plan_rollback(
                 client,
@@ -401,8 +395,6 @@ class Client(BaseClient):
         progress: Listener | None = None,
     ) -> StackDeployment:
         """Apply a plan, and wait as `nomadpy up` does without a terminal. Raises ConflictError if the stack has changed since the plan."""
-        from nomadpy.sdk._stacks import deploy
-
         return deploy(
             self._transport,
             plan,
@@ -420,9 +412,6 @@ class Client(BaseClient):
 
     def stack_history(self, name: str) -> list[ReleaseSummary]:
         """Return a stack's last ten releases, newest first."""
-        from nomadpy.sdk._stacks import connect
-        from nomadpy.stacks.operations.status import list_releases, require_history
-
         with connect(self._transport) as client:
             return list_releases(require_history(client, name)[1])
 

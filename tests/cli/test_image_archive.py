@@ -64,7 +64,7 @@ def test_layers_are_identified_by_their_uncompressed_content(tmp_path, layers):
         ({"a": LAYER}, 2, "2 images"),
         ({"a": "../outside"}, 1, "not found"),
         ({"a": "b", "b": "a"}, 1, "Cannot read"),
-        ({"a": b"\x28\xb5\x2f\xfd..."}, 1, "zstd"),
+        ({"a": b"\x28\xb5\x2f\xfd..."}, 1, "Compressed file ended"),
         ({"a": gzip.compress(bytes(2000), mtime=0)}, 1, "the limits are"),
     ],
 )

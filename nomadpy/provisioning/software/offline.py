@@ -86,6 +86,6 @@ def build_debian_package(machine: str, runtimes: Path, directory: Path) -> Path:
         for path in (root, *root.rglob("*")):
             path.chmod(0o755 if path.info.is_dir() or path.name in ("postinst", "prerm") else 0o644)
         # The archives are already compressed.
-        command = ["dpkg-deb", "--root-owner-group", "-Znone", "--build", root, package]
+        command = ["dpkg-deb", "--root-owner-group", "-Znone", "--build", scratch, str(package)]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     return package
