@@ -134,7 +134,7 @@ def fill(
         flags += ["--no-index", f"--find-links={wheels}"]
     files.write(directory / "requirements.txt", layer.requirements)
     stream(
-        *(python, "-I", pip, *_PIP_INSTALL, *flags, f"--target={staging}"),
+        *(str(python), "-I", str(pip), *_PIP_INSTALL, *flags, f"--target={staging}"),
         f"--requirement={directory}/requirements.txt",
         doing=f"installing the libraries. {advice}",
         report=lambda line: report(Detail(line.partition(" (from")[0])),
