@@ -52,9 +52,9 @@ def test_paths_exist(document: Path) -> None:
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_targets_of_run_and_commands_exist(document: Path) -> None:
-    targets = set(re.findall(r"^    (\w+)\) #", (ROOT / "run").read_text("utf-8"), re.MULTILINE))
+    targets = set(re.findall(r"^    ([\w-]+)\) #", (ROOT / "run").read_text("utf-8"), re.MULTILINE))
     text = document.read_text(encoding="utf-8")
-    for target in re.findall(r"\./run ([a-z]\w*)", text):
+    for target in re.findall(r"\./run ([a-z][\w-]*)", text):
         assert target in targets, target
     first_words = {name.split()[0] for name in (*COMMANDS, *ALIASES)}
     for line in re.findall(r"`nomadpy ([a-z][^`\n]*)`", text):

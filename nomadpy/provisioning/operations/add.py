@@ -24,9 +24,9 @@ from nomadpy.provisioning.remote.setup import (
     Joining,
     SetupOptions,
     describe_setups,
-    has_policies,
     join_hosts,
     load_bundle,
+    must_compile_policies,
     plan_setup,
     prepare_hosts,
     with_addresses,
@@ -143,7 +143,8 @@ class Addition:
     def apply(self, plan: AddPlan) -> None:
         """Install and join each host, and report the settings on which hosts then differ."""
         client, check, settings = self._client, self._check, self._options.settings
-        needs_policies = settings.server and has_policies(client)
+        servers = [setup.host for setup in plan.setups if setup.is_server]
+        needs_policies = must_compile_policies(client, servers)
         hosts = prepare_hosts(self._hosts, plan.setups, self._bundle, needs_policies=needs_policies)
         for host in check.moving:
             check.move(client, host)

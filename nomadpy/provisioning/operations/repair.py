@@ -48,12 +48,13 @@ class Repair(Operation[RepairOptions]):
         destinations = dict.fromkeys(map(parse_destination, self.options.destinations))
         self._bundle = Bundle(self.options.wheels)
         hosts = self.hosts.open_many(list(map(login_at, destinations)), may_be_broken=True)
-        for host in hosts:
-            environment = host.facts.damaged_environment or host.agent.environment
+        paths = {host: host.facts.damaged_environment or host.agent.environment for host in hosts}
+        for host, environment in paths.items():
             if host.facts.is_partly_removed or not environment:
                 raise CliError(
                     f"{host.destination} has no agent to repair. To set it up, use `nomadpy cluster add`."
                 )
+        for host, environment in paths.items():
             if PurePosixPath(environment).name != self._bundle.name:
                 raise CliError(
                     f"{host.destination} runs nomadpy from {environment}, but this CLI installs {self._bundle.name}. "

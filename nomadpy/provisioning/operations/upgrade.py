@@ -24,7 +24,7 @@ from nomadpy.provisioning.remote.hosts import Host, in_parallel
 from nomadpy.provisioning.remote.operation import ClusterOperation, InstallOptions, lasting_problem
 from nomadpy.provisioning.remote.quorum import quorum_problem
 from nomadpy.provisioning.remote.servers import server_health, step_down, unhealthy_servers
-from nomadpy.provisioning.remote.setup import has_policies, load_bundle
+from nomadpy.provisioning.remote.setup import load_bundle, must_compile_policies
 from nomadpy.provisioning.supported_clusters import require_supported
 
 _RESUME = "Fix the problem and rerun this command to resume."
@@ -190,7 +190,8 @@ class Upgrade(ClusterOperation[UpgradeOptions]):
             self.client, status.cluster_id, status.upgrade.log_format
         )
         self.progress.report(f"State file written to {path}")
-        self._needs_policies = has_policies(self.client)
+        servers = [row.host for row in plan.switches if row.host.agent.server_id and self._bundle]
+        self._needs_policies = must_compile_policies(self.client, servers)
         try:
             pending = in_parallel(
                 lambda host: self._prepare(host, by_host[host], status.upgrade.log_format),

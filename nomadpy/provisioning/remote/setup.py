@@ -1,7 +1,7 @@
 """Plan a new host's installation, and run the local setup command on it."""
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -16,7 +16,7 @@ from nomadpy.provisioning.remote.hosts import Connections, Host, in_parallel
 from nomadpy.provisioning.remote.network_check import CheckOptions, NetworkCheck
 from nomadpy.provisioning.remote.operation import InstallOptions, indented
 from nomadpy.provisioning.software.bundle import Bundle
-from nomadpy.provisioning.software.locks import require_supported_machine
+from nomadpy.provisioning.software.locks import policies_layer, require_supported_machine
 from nomadpy.runtime.printable import one_line
 
 _TOKEN_TTL_NS = 30 * 60 * 10**9
@@ -143,8 +143,10 @@ def prepare_hosts(
     return dict(zip(by_host, in_parallel(prepare, list(by_host)), strict=True))
 
 
-def has_policies(client: Client) -> bool:
-    """Return whether the cluster has an admission policy."""
+def must_compile_policies(client: Client, servers: Iterable[HostFacts]) -> bool:
+    """Return whether the cluster has an admission policy, and its library is not prebuilt for one of these servers."""
+    if not any(policies_layer(host.machine).needs_compiler for host in servers):
+        return False
     return bool(client.get("/v1/sentinel/policies", doing="listing the admission policies"))
 
 

@@ -38,7 +38,8 @@ def python_layer(machine: str) -> Layer:
 
 
 def policies_layer(machine: str) -> Layer:
-    """Return the libraries with which servers evaluate admission policies."""
+    """Return the libraries with which servers evaluate admission policies. Raises CliError for an unsupported machine."""
+    require_supported_machine(machine)
     requirements = (DIRECTORY / f"policies-{machine}.txt").read_text()
     return Layer(_name("policies", machine, requirements), machine, requirements)
 
