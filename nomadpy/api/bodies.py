@@ -286,7 +286,8 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
 
     Jobs are in dependency order. The jobs of each of the UpdateGroups update one at a time. A DryRun only admits the jobs, as
     if those in Removed were gone. With IgnoreRequests, server errors do not fail the release. With RollbackTo, the jobs that
-    others need to complete are scaled to zero unless RunMigrations is set.
+    others need to complete are scaled to zero unless RunMigrations is set. Without Jobs, the release records the
+    stack's jobs as they are. Jobs in other regions become a release there.
     """
 
     stack: str = ""

@@ -1,6 +1,5 @@
 """Submit the jobs of the demo's shop (shop/jobs/), and wait for them."""
 
-import contextlib
 import functools
 import sys
 from importlib import resources
@@ -8,10 +7,8 @@ from typing import Any, NamedTuple
 
 from nomadpy.api.bodies import JobsParseRequest
 from nomadpy.api.routes.job_parsing import parsed
-from nomadpy.api_client.client import Client, Settings
-from nomadpy.api_client.errors import CliError
 from nomadpy.config.cluster_defaults import quoted
-from nomadpy.demo.client import ApiClient, ApiError, until
+from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.cluster import HOST
 from nomadpy.runtime.entropy import SystemEntropy
 
@@ -64,7 +61,8 @@ def start_other_jobs(api: ApiClient, ports: Ports) -> None:
             _put(api, "/v1/jobs", registration(name, ports))
     _put(api, f"/v1/job/{PERIODIC_JOB}/periodic/force")
     _put(api, f"/v1/job/{PARAMETERIZED_JOB}/dispatch", {"Meta": {"email": "ada@example.com"}})
-    until(lambda: _record_release(api), seconds=30, what="the first release", every_s=0.5)
+    # A release without jobs records the running ones, so that changes to them can be rolled back together.
+    _put(api, "/v1/releases", {"Stack": _STACK, "IgnoreRequests": True})
 
 
 def wait_for_all_jobs(api: ApiClient) -> None:
@@ -86,21 +84,6 @@ def _ensure_volume(api: ApiClient) -> Any:
     return api.get("/v1/volumes", type="host") or api.put(
         "/v1/volume/host/create", {"Volume": volume}
     )
-
-
-def _record_release(api: ApiClient) -> object:
-    """Record the jobs as `nomadpy up` does, so that changes to them can be rolled back together."""
-    # These load the importers, which would delay the demo's start.
-    from nomadpy.models.stacks.history import add_release
-    from nomadpy.stacks.record import update_record
-
-    jobs = [api.get(f"/v1/job/{name}") for name in JOBS]
-    add = functools.partial(add_release, jobs=jobs, now_ns=jobs[-1]["SubmitTime"])
-    with contextlib.closing(Client(Settings(api.address, token=api.token))) as client:
-        try:
-            return update_record(client, "default", _STACK, add)
-        except CliError as error:
-            raise ApiError(str(error)) from error
 
 
 def _is_deployed(api: ApiClient, name: str) -> bool:

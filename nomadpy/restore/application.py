@@ -220,7 +220,7 @@ def _attached(client: Client, name: str, specs: list[Job]) -> list[Database]:
 
 
 def _release_warnings(client: Client, stack: StackState, until_ns: int) -> list[str]:
-    releases = [release for release in stack.record.releases if release.status == DEPLOYED]
+    releases = [release for release in stack.history.releases if release.status == DEPLOYED]
     earlier = [release for release in releases if release.time_ns <= until_ns]
     if earlier == releases:
         return []

@@ -5,6 +5,7 @@ from nomadpy.server.applications.backups import feature as backups
 from nomadpy.server.applications.faults import feature as faults
 from nomadpy.server.applications.previews import feature as previews
 from nomadpy.server.applications.releases import feature as releases
+from nomadpy.server.applications.stacks import feature as stacks
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.integrations.catalog import feature as catalog
 from nomadpy.server.integrations.frameworks import feature as frameworks
@@ -54,6 +55,7 @@ class Server(CoreServer):
         autoscaling.register(self)
         workers.register(self)
         releases.register(self)
+        stacks.register(self, self.federation)
         previews.register(self, volumes)
         self.backups = backups.register(self)
         faults.register(self)

@@ -5,14 +5,17 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, Read, escaped
-from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.errors import ignoring_status
 from nomadpy.api_client.routes.lookups import readable
+from nomadpy.api_client.routes.releases import stack_read, stored_stack
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.stack_storage import INCOMPLETE, Backing, Deployed, base_name
 from nomadpy.jobspec.interpolate import references
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.host_volume import HostVolumeStub
+from nomadpy.models.stacks.history import ReleaseList
+from nomadpy.models.stacks.stack import StoredStack
 from nomadpy.models.stacks.variables import record_path
 from nomadpy.stacks.jobs import job_tasks, stack_jobs
 from nomadpy.stacks.record import Record, load_record
@@ -20,7 +23,10 @@ from nomadpy.stacks.requests import Row, host_volumes
 
 
 class StackState(NamedTuple):
-    """jobs: the stored documents, by ID. volumes: all in the namespace. can_record: whether the token can read the record."""
+    """jobs: the stored documents, by ID. volumes: all in the namespace. can_record: whether the token can read the record.
+
+    stored: the servers' row, which a stack lacks before its first release, and until the upgrade from 0.5.0 is finalized.
+    """
 
     name: str
     namespace: str
@@ -28,6 +34,14 @@ class StackState(NamedTuple):
     volumes: list[Row]
     record: Record
     can_record: bool = True
+    stored: StoredStack | None = None
+
+    @property
+    def history(self) -> ReleaseList:
+        """The stack's releases and their images."""
+        if self.stored is not None:
+            return self.stored.history()
+        return ReleaseList(releases=self.record.releases, pins=self.record.pins)
 
     @property
     def specs(self) -> list[Job]:
@@ -36,8 +50,8 @@ class StackState(NamedTuple):
 
     @property
     def revision(self) -> object:
-        """A value that differs after any change to the stack's jobs or record."""
-        return {job.id: job.job_modify_index for job in self.specs}, self.record
+        """A value that differs after any change to the stack's jobs, record or history."""
+        return {job.id: job.job_modify_index for job in self.specs}, self.record, self.history
 
     def deployed(self) -> Deployed:
         """Return what an import needs to keep the stack's mounts. The jobs overrule the record."""
@@ -96,21 +110,22 @@ def read_stack(
     with client.read_ahead(_first_reads(namespace, name)):
         jobs = _read_jobs(client, namespace, name, known)
         volumes = host_volumes(client, namespace)
-        try:
+        record, can_record = Record(), False
+        with ignoring_status(403):
             record = load_record(client, namespace, name) or Record()
-        except ApiError as error:
-            if error.code != 403:
-                raise
-            return StackState(name, namespace, jobs, volumes, Record(), can_record=False)
-    return StackState(name, namespace, jobs, volumes, record)
+            can_record = True
+        # This read comes last, because the leader may move the history out of the record in between.
+        stored = stored_stack(client, namespace, name)
+    return StackState(name, namespace, jobs, volumes, record, can_record, stored)
 
 
 def _first_reads(namespace: str, name: str) -> list[Read]:
-    """Return the reads of the job list, the volume list and the record, for `Client.read_ahead`."""
+    """Return the reads of the job list, the volume list, the record and the history, for `Client.read_ahead`."""
     return [
         Read("/v1/jobs", {"namespace": namespace, "meta": True}),
         Read("/v1/volumes", {"namespace": namespace, "type": "host"}),
         Read(f"/v1/var/{record_path(name)}", {"namespace": namespace}),
+        stack_read(namespace, name),
     ]
 
 

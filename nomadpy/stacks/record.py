@@ -1,4 +1,4 @@
-"""A stack's record: its releases and its storage decisions, kept in a variable so that they outlive its jobs."""
+"""A stack's record: its storage decisions, kept in a variable so that they outlive its jobs."""
 
 import shlex
 from collections.abc import Callable
@@ -22,7 +22,7 @@ from nomadpy.models.stacks.variables import (
 
 
 class Intent(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A first deployment, or a rollback of these jobs. Their half-finished state would mislead a rerun."""
+    """A rollback of these jobs. Their half-finished state would mislead a rerun."""
 
     rollback_to: int = 0
     jobs: tuple[str, ...] = ()
@@ -44,6 +44,7 @@ class Record(msgspec.Struct, omit_defaults=True):
     """Stored as JSON, so new fields need defaults. For `paths`, `attached`, `origins` and `baselines`, see `Deployed`."""
 
     releases: list[Release] = []
+    """Only servers add to this, and they move it to their table at log format 16. Read `StackState.history` instead."""
     paths: dict[str, Backing] = {}
     attached: dict[str, str] = {}
     origins: dict[str, str] = {}
@@ -62,7 +63,7 @@ class Record(msgspec.Struct, omit_defaults=True):
     """The jobs that were deployed from nothing but a Compose file."""
     project: ProjectIdentity | None = None
     pins: dict[str, ImagePin] = {}
-    """The images of the releases, by key."""
+    """The images of `releases`, by key."""
     kept_pins: dict[str, ImagePin] = {}
     """By task, the images of removed services whose data remains, so that they come back with the version that wrote it."""
     left_mounts: dict[str, list[DataMount]] = {}
@@ -109,7 +110,7 @@ def _decode(path: str, items: dict[str, str]) -> Record:
     except msgspec.DecodeError as error:
         raise CliError(
             f'The variable "{path}" is not a valid stack record: {error}. Delete it with '
-            f"`nomadpy var purge {shlex.quote(path)}`; the stack loses its history, and running services keep their mounts."
+            f"`nomadpy var purge {shlex.quote(path)}`; the stack loses its storage decisions, and running services keep their mounts."
         ) from error
 
 

@@ -9,7 +9,7 @@ import msgspec
 from nomadpy.api_client.client import Client, Read
 from nomadpy.api_client.errors import CliError, if_interrupted
 from nomadpy.api_client.routes.jobs import deregister
-from nomadpy.api_client.routes.releases import watch_release
+from nomadpy.api_client.routes.releases import stack_read, stored_stack, watch_release
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText
@@ -20,9 +20,6 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.history import (
     DEPLOYED,
     SUPERSEDED,
-    abandon_after,
-    add_release,
-    digest,
     same_jobs,
 )
 from nomadpy.models.stacks.release import StackRelease
@@ -45,7 +42,6 @@ from nomadpy.stacks.prefetch import prefetch_images
 from nomadpy.stacks.record import Intent, Record, update_record
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.releases import submission
-from nomadpy.stacks.releases.without_leader import DirectRelease
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
@@ -68,13 +64,11 @@ class Deployer:
         # An unchanged deployment has just read the record, under the lock.
         self._record_is_current = bool(plan.scope.lock) and not plan.changed
         self.release: StackRelease | None = None
-        """The servers' release, as of `submit` or `finish`. It stays None if they cannot take it."""
+        """The servers' release, as of `submit` or `finish`. It stays None if the plan submits nothing in this region."""
+        self.other_regions: dict[str, StackRelease] = {}
+        """The releases in other regions, as of `submit`."""
         self.number = 0
-        """0 until the release is recorded."""
-
-    @functools.cached_property
-    def _direct(self) -> DirectRelease:
-        return DirectRelease(self._client, self.plan)
+        """0 until the release is submitted."""
 
     @if_interrupted(
         "Some services may already be updating, or stopped so that their data can move. Run the command again to finish."
@@ -104,11 +98,8 @@ class Deployer:
         def begin(record: Record) -> None:
             self._record_storage(record)
             record.unverified = self._unverified | self.plan.superseded
-            abandon_after(record, rollback_to)
-            if rollback_to:
-                record.unfinished = Intent(rollback_to, tuple(job.id for job in self._stack.jobs))
-            else:
-                record.unfinished = None if record.releases else Intent()
+            job_ids = tuple(job.id for job in self._stack.jobs)
+            record.unfinished = Intent(rollback_to, job_ids) if rollback_to else None
 
         def before_register() -> None:
             seeding.stop_writers(self._state)
@@ -127,16 +118,12 @@ class Deployer:
         applied = write_stack(
             self._client, self.plan.checked, self._client.listener, before_register, self._register
         )
-        self._record_release(applied, f"rollback to {rollback_to}" if rollback_to else "")
+        self._record_release(applied)
         return applied._replace(superseded=self.plan.superseded)
 
     def finish(self, status: int, *, is_detached: bool = False) -> int:
         """Complete the record. Returns `status`, or 1 if the release has failed for a reason that the caller did not see."""
-        result = ""
-        if self.release is None:
-            status, result = self._direct.judge(status, is_detached=is_detached)
-            self._is_overtaken = self._direct.is_overtaken
-        elif not is_detached:
+        if self.release and not is_detached:
             self.release = next(
                 watch_release(self._client, self.release.namespace, self.release.id)
             )
@@ -147,10 +134,6 @@ class Deployer:
 
         def record_result(record: Record) -> None:
             record.unfinished = None
-            for release in record.releases:
-                # A release that once worked stays a rollback target.
-                if result and release.number == self.number and release.status != DEPLOYED:
-                    release.status = result
             if not status:
                 self._record_definitions(record)
 
@@ -183,7 +166,7 @@ class Deployer:
         state = self._state
         if written := self._written_volumes(names):
             # The history already has the release that an earlier command made.
-            earlier = state.record.releases[: -1 if names & self._unverified else None]
+            earlier = state.history.releases[: -1 if names & self._unverified else None]
             words = ["-allow-data-loss", state.name, *(str(row.number) for row in earlier[-1:])]
             back = format_command(
                 self._client.settings, "stack rollback", words, namespace=state.namespace
@@ -215,10 +198,11 @@ class Deployer:
             )
 
     def _register(self) -> list[tuple[JobText, Row]]:
-        if submitted := submission.submit(self._client, self.plan):
-            self.release, registered = submitted
-            return registered
-        return self._direct.register()
+        response, registered = submission.submit(self._client, self.plan)
+        self.release = response.release
+        self.other_regions = response.other_regions
+        self.number = self.release.number if self.release else 0
+        return registered
 
     def save(self, change: Callable[[Record], object]) -> Record:
         """Update the record. A failure is a warning, because the deployment itself can continue."""
@@ -232,13 +216,10 @@ class Deployer:
                 return update_record(self._client, self._state.namespace, self._state.name, change)
             except CliError as error:
                 self._can_record = False
-                self._client.warn(f"{error}\nThe stack's history will be incomplete.")
+                self._client.warn(f"{error}\nThe stack's record will be incomplete.")
         return Record()
 
     def _record_storage(self, record: Record) -> None:
-        if not record.releases and self._state.jobs and record.unfinished is None:
-            time_ns = max(job.submit_time for job in self._state.specs)
-            add_release(record, list(self._state.jobs.values()), time_ns, "already deployed")
         record.project = self.plan.scope.project or record.project
         if storage := self._stack.storage:
             record.project = storage.project or record.project
@@ -261,29 +242,25 @@ class Deployer:
                 if names := set(map(base_name, volume_sources(job.job))) & storage.chosen.keys():
                     record.volumes[job.id] = sorted(names)
 
-    def _record_release(self, applied: Applied, description: str) -> None:
+    def _record_release(self, applied: Applied) -> None:
         state = self._state
         if not state.can_record:
             self._client.warn(
-                f'This token cannot read "{record_path(state.name)}", so the release is not recorded.'
+                f'This token cannot read "{record_path(state.name)}", so the stack\'s storage decisions are not recorded.'
             )
             return
         jobs = {job_id: job for job_id, job in state.jobs.items() if job_id not in self._removed}
-        if self.release is None:
-            self._registered = self._direct.stored_jobs(applied)
-            digests = {job["ID"]: digest(job) for job in self._registered}
-        else:
-            # Some of the jobs may still be waiting for their turn.
-            self._registered = [
-                job.job | {"Namespace": job.namespace, "JobModifyIndex": response["JobModifyIndex"]}
-                for job, response in applied.registered
-            ]
-            digests = {step.job_id: step.digest for step in self.release.services}
+        steps = self.release.services if self.release else ()
+        digests = {step.job_id: step.digest for step in steps}
+        # Some of the jobs may still be waiting for their turn.
+        self._registered = [
+            job.job | {"Namespace": job.namespace, "JobModifyIndex": response["JobModifyIndex"]}
+            for job, response in applied.registered
+            if job.id in digests
+        ]
         jobs |= {job["ID"]: job for job in self._registered}
 
         def change(record: Record) -> None:
-            if self.release is None:
-                add_release(record, list(jobs.values()), SystemClock.now_ns(), description)
             remember_generations(record, [job.job for job in self._stack.jobs])
             remember_pins(
                 record,
@@ -304,11 +281,7 @@ class Deployer:
             if self._stack.storage:
                 record.findings = sorted(self._stack.storage.findings)[:_MAX_FINDINGS]
 
-        releases = self.save(change).releases
-        if self.release:
-            self.number = self.release.number
-        elif releases:
-            self.number = releases[-1].number
+        record = self.save(change)
         scope = {"namespace": state.namespace}
         reads = [
             Read(f"/v1/var/{inputs_path(job['ID'])}", scope)
@@ -317,15 +290,18 @@ class Deployer:
         ]
         reads += [Read("/v1/vars", scope | {"prefix": f"nomad/jobs/{job_id}/"}) for job_id in jobs]
         if self.plan.scope.saved:
+            reads.append(stack_read(state.namespace, state.name))
             reads.append(Read(f"/v1/var/{projects_path(state.name)}", scope))
         try:
             with self._client.read_ahead(reads):
                 for stored in self._registered if self._can_record else ():
                     if inputs := self._inputs_of(stored):
                         save_inputs(self._client, stored, inputs, digests[stored["ID"]])
-                if releases and (saved := self.plan.scope.saved):
+                if self._can_record and (saved := self.plan.scope.saved):
                     saved.job_digests = set(digests.values())
-                    save_project(self._client, state, saved, releases)
+                    stack = stored_stack(self._client, state.namespace, state.name)
+                    history = state._replace(record=record, stored=stack).history
+                    save_project(self._client, state, saved, history.releases)
                 for stored in jobs.values():
                     delete_unused_variables(self._client, stored, SystemClock.now_ns())
         except CliError as error:

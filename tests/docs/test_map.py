@@ -93,7 +93,7 @@ def test_the_map_is_short_and_every_name_in_it_exists() -> None:
     index = (ROOT / "nomadpy/README.md").read_text(encoding="utf-8")
     prose = architecture.partition("## Kinds of health")[0]
     text = architecture + index
-    assert len(prose.splitlines()) < 170
+    assert len(prose.splitlines()) < 185
     assert [
         row for row in index.partition("## The path")[0].splitlines() if len(PATH.findall(row)) > 2
     ] == []

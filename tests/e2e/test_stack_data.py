@@ -436,7 +436,7 @@ def test_a_token_without_volumes_or_variables_deploys_only_with_consent(app):
     assert "a: /cache" in app.cli("up", NOMAD_TOKEN=token, status=1)
     printed = app.cli("up", "-allow-data-loss", NOMAD_TOKEN=token)
     assert "has no volume at /cache" in printed
-    assert "the release is not recorded" in printed
+    assert "storage decisions are not recorded" in printed
     app.cli("down", NOMAD_TOKEN=token)
 
 

@@ -7,9 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from nomadpy.feature_state.releases.schema import STACKS
+from nomadpy.models.calls import JobWrite
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.scheduling.deployment import Deployment
-from nomadpy.rpc.methods import deployments, jobs
+from nomadpy.rpc.methods import deployments, jobs, releases
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import DefiniteError, IndefiniteError, NomadError
 from tests.support.simulation.region_world import Region, federation, until
@@ -123,6 +126,56 @@ async def test_canaries_wait_for_their_turn_and_a_failure_reverts_all_regions() 
         await west.call(deployments.FAIL, id=latest(west).id)
         await statuses(both, "successful successful")
         assert [stored(r).task_groups[0].tasks[0].env for r in both] == [{"V": "1"}] * 2
+
+
+async def submit_stack(region: Region, *specs: dict[str, Any]) -> Any:
+    writes = (JobWrite(job=spec | {"Meta": {STACK_KEY: "shop"}}) for spec in specs)
+    return await region.call(releases.SUBMIT, stack="shop", jobs=tuple(writes))
+
+
+def only_in(region: str, **fields: Any) -> dict[str, Any]:
+    [group] = web()["TaskGroups"]
+    return {"ID": "mail", "Region": region, "TaskGroups": [group | {"Count": 1}], **fields}
+
+
+async def histories(regions: list[Region], expected: str) -> None:
+    def of(region: Region) -> str:
+        stack = region.state.rows(STACKS).get(("default", "shop"))
+        return " ".join(entry.status for entry in stack.releases)
+
+    await until(lambda: {of(region) for region in regions} == {expected}, seconds=300)
+
+
+async def test_a_stack_that_spans_regions_is_one_release_in_each() -> None:
+    async with federation(clients=1) as both:
+        east, west = both
+        settings = {
+            "update": {"AutoRevert": True},
+            "Strategy": {"MaxParallel": 1, "OnFailure": "fail_all"},
+        }
+        response = await submit_stack(east, web(1, 2, **settings), only_in("west"))
+        submitted = response["Release"], response["OtherRegions"]["west"]
+        job_ids = [[step["JobID"] for step in release["Services"]] for release in submitted]
+        assert job_ids == [["web"], ["web", "mail"]]
+        await statuses(both, "running pending")
+        await histories(both, "deployed")
+        assert running(both) == [1, 3]
+        await submit_stack(east, web(1, 2, **settings), only_in("west"))
+        assert [stored(region).version for region in both] == [0, 0]
+        await histories(both, "deployed")
+        await submit_stack(east, web(1, 2, version="2", **settings), only_in("west"))
+        await statuses(both, "blocked running")
+        await west.call(deployments.FAIL, id=latest(west).id)
+        await histories(both, "deployed failed")
+        await statuses(both, "successful successful")
+        assert [stored(r).task_groups[0].tasks[0].env for r in both] == [{"V": "1"}] * 2
+
+
+async def test_a_release_that_one_region_rejects_is_submitted_nowhere() -> None:
+    async with federation() as (east, west):
+        with pytest.raises(DefiniteError, match=r'pool "x".*"west"'):
+            await submit_stack(east, web(1, 1), only_in("west", NodePool="x"))
+        assert [list(region.state.jobs()) for region in (east, west)] == [[], []]
 
 
 async def test_a_job_that_one_region_rejects_is_registered_nowhere() -> None:

@@ -413,6 +413,22 @@ def test_a_rollback_does_not_restore_a_service_whose_dependency_is_gone(app):
     assert f"it depends on {app.name}-db, which has been removed" in printed
 
 
+def test_a_rollback_that_only_prunes_is_recorded_and_down_forgets_the_history(app):
+    def history():
+        rows = json.loads(app.cli("stack", "history", "-json", app.name))
+        return [row["Description"] for row in rows]
+
+    app.define(a={})
+    app.up()
+    app.define(a={}, b={})
+    app.up()
+    app.cli("stack", "rollback", "-detach", "-prune", app.name, "1")
+    assert history() == ["rollback to 1", f"added {app.name}-b", f"added {app.name}-a"]
+    app.cli("down")
+    app.up()
+    assert history() == [f"added {app.name}-a, {app.name}-b"]
+
+
 def test_no_way_back_runs_an_old_migration_without_a_request(app):
     migration = f"{app.name}-migrate"
 

@@ -1,54 +1,17 @@
-"""How `up` judges a task that has no deployment, when the servers hear from its node late."""
-
-import time
+"""The result that a command reports for a rollout."""
 
 import pytest
 
+from nomadpy.api_client.views import view
 from nomadpy.cli.commands import importing
 from nomadpy.cli.core.command import Call
 from nomadpy.cli.core.flags import Options
 from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.stacks import _PrintedRollout
 from nomadpy.importers.jobs.stack import JobText
-from nomadpy.models.replies import JobRegisterResponse
-from nomadpy.stacks.releases import without_leader
+from nomadpy.models.stacks.release import ReleaseResponse
+from nomadpy.stacks.releases.submission import as_registrations
 from tests.support.cli.faking import fake_agent, sequence
-
-
-def listed(status="running", **task):
-    state = {"State": "running", "Failed": False, "Restarts": 0} | task
-    alloc = {"ID": "a", "Namespace": "default", "DesiredStatus": "run", "JobVersion": 0}
-    return alloc | {"ClientStatus": status, "CreateIndex": 5, "TaskStates": {"t": state}}
-
-
-@pytest.mark.parametrize("evaluation_index", [4, 6], ids=["first run", "rerun"])
-@pytest.mark.parametrize(
-    ("reports", "on_node", "status"),
-    [
-        ([listed()], {"t": {}}, 0),
-        ([listed(), listed(), listed("complete", State="dead")], {}, 0),
-        ([listed(), listed(), listed("failed", State="dead")], {}, 1),
-        ([listed(State="dead", Failed=True)], {}, 1),
-        ([listed(Restarts=count) for count in range(9)], {}, 1),
-    ],
-)
-def test_a_task_is_up_only_if_its_node_agrees(
-    monkeypatch, evaluation_index, reports, on_node, status
-):
-    monkeypatch.setattr(without_leader, "SETTLE_S", 0)
-    lists = ([alloc | {"ModifyTime": time.time_ns()}] for alloc in reports)
-    routes = {
-        "GET /v1/job/j/allocations": sequence(*lists),
-        "GET /v1/client/allocation/a/stats": {"Tasks": on_node},
-    }
-    with fake_agent(routes, monkeypatch):
-        call, job = Call(Options({}), []), JobText("j", "default", "", {})
-        response = JobRegisterResponse(eval_create_index=evaluation_index)
-        assert (
-            without_leader._started(_PrintedRollout(call, "none"), job, response, to_end=False)
-            == status
-        )
-        call.client.close()
 
 
 @pytest.mark.parametrize(
@@ -74,3 +37,22 @@ def test_repeating_a_failed_import_fails_until_the_job_recovers(
         assert importing._follow(call, job, {"EvalID": "e", "JobModifyIndex": 7}) == status
         call.client.close()
     assert ("it crashed" in capsys.readouterr().err) == (state != "healthy")
+
+
+@pytest.mark.parametrize(
+    ("result", "status"),
+    [({"Status": "deployed"}, 0), ({"Status": "failed", "Failure": {"Reason": "It crashed"}}, 1)],
+)
+def test_a_rollout_has_the_result_of_its_release_in_another_region(
+    monkeypatch, capsys, result, status
+):
+    release = {"ID": "r", "Namespace": "default", "Stack": "shop"}
+    routes = {"GET /v1/release/r": sequence(release, release | result | {"Phase": "done"})}
+    response = view(ReleaseResponse, {"OtherRegions": {"west": release}})
+    with fake_agent(routes, monkeypatch) as agent:
+        call = Call(Options({}), [])
+        registered = as_registrations([JobText("j", "default", "", {})], response)
+        assert _PrintedRollout(call, "none").follow(registered) == status
+        call.client.close()
+    assert [query["region"] for query, _ in agent.requests_to("GET /v1/release/r")] == ["west"] * 2
+    assert ('failed in region "west". It crashed.' in capsys.readouterr().err) == bool(status)

@@ -1,4 +1,4 @@
-"""The previous release and this one take turns deploying one stack, on a cluster of either version."""
+"""The previous release and this one take turns deploying one stack. Once the servers have moved its history, only this one reads it."""
 
 import json
 import os
@@ -60,10 +60,10 @@ def test_each_version_continues_the_others_history(tmp_path, monkeypatch, server
             (project / "shop.nomad.hcl").write_text(JOB % (number, running))
             run(version, *words)
             assert int(running.read_text()) == number
-        for version, number in (("old", 3), ("new", 2)):
+        for version, number in ((servers, 3), ("new", 2)):
             run(version, "-m", "nomadpy", "stack", "rollback", "shop")
             assert int(running.read_text()) == number
-        for version in paths:
+        for version in dict.fromkeys((servers, "new")):
             rows = json.loads(run(version, "-m", "nomadpy", "stack", "history", "-json", "shop"))
             assert [row["Status"] for row in rows] == [
                 "deployed",

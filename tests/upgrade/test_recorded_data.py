@@ -5,9 +5,11 @@ import json
 import tarfile
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from nomadpy.api_client.client import Client, Settings
@@ -16,6 +18,8 @@ from nomadpy.demo.leftovers import remove_folder
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.formats import HIGHEST
 from nomadpy.models.allocations.written_file import decode_saved, saved_path
+from nomadpy.models.stacks.stack import StoredStack
+from nomadpy.models.stacks.variables import RECORD_PREFIX
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
 from nomadpy.stacks.deployed import read_stack
@@ -158,6 +162,27 @@ def apply_new_defaults(recorded: dict[str, Any]) -> None:
         scheduler["SchedulerConfig"]["MemoryOversubscriptionEnabled"] = True
 
 
+def take_histories(recorded: dict[str, Any]) -> dict[str, Any]:
+    """Remove the stacks' records from what must stay unchanged, and return each one's fields by the stack's name."""
+    prefix = f"/v1/var/{RECORD_PREFIX}"
+    names = [path.removeprefix(prefix) for path in recorded if path.startswith(prefix)]
+    return {
+        name: json.loads(recorded[prefix + name].pop("Items")["record"])
+        for name in names
+        if "/" not in name
+    }
+
+
+def check_moved_histories(records: dict[str, Any], api: ApiClient) -> None:
+    """Each release and its images are in the table, and the record has kept everything else."""
+    for name, record in records.items():
+        stack = until(partial(api.get, f"/v1/stack/{name}"), seconds=20, what="the history to move")
+        history = msgspec.json.encode(msgspec.convert(stack, StoredStack).history())
+        rest = json.loads(api.get(f"/v1/var/{RECORD_PREFIX}{name}")["Items"]["record"])
+        assert "releases" not in rest
+        assert not changed_fields(record, rest | json.loads(history))
+
+
 def test_data_directory_loads_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
     assert len(recorded) > 40
@@ -167,9 +192,11 @@ def test_data_directory_loads_without_loss(stored: Path) -> None:
         check_soon(recorded, api)
         assert api.put("/v1/cluster/finalize", {})["LogFormat"] == HIGHEST
     apply_new_defaults(recorded)
+    records = take_histories(recorded)
     # Repeat with the data that this version wrote.
     with running(stored / "data", token=token_of(recorded)) as api:
         check_soon(recorded, api)
+        check_moved_histories(records, api)
 
 
 @pytest.mark.parametrize("stored", [THIRD_RELEASE, LATEST], indirect=True, ids=["third", "latest"])
@@ -211,7 +238,7 @@ def test_recorded_grants_pins_projects_and_deletions_are_still_usable(stored: Pa
         (plan,) = plan_redeploy(client, "wiki")
         jobs = {text.id: text.job for text in plan.checked.stack.jobs}
         assert "0 0 0 1 1 * 2099" in str(jobs["wiki-dump"]["Periodic"])
-        (pin,) = read_stack(client, "default", "wiki").record.pins.values()
+        (pin,) = read_stack(client, "default", "wiki").history.pins.values()
         assert pin.digest in str(jobs["wiki-web"])
         assert pin.reference in [image["Origin"] for image in api.get("/v1/images")]
         (deletion,) = load_deletions(client, read_stack(client, "default", "gone"))
@@ -229,6 +256,7 @@ def test_a_saved_snapshot_passes_verification(stored: Path) -> None:
 def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
     recorded = json.loads((stored / "told.json").read_text())
     apply_new_defaults(recorded)
+    records = take_histories(recorded)
     # Snapshots have no files of allocations or runs, and the new cluster keeps its own join credentials.
     not_restored = ("/v1/client/", "/output?", "/stdout", "/v1/cluster/")
     kept = {
@@ -247,6 +275,7 @@ def test_saved_snapshot_restores_without_loss(stored: Path) -> None:
         with urllib.request.urlopen(request) as response:
             assert response.status == 200
         check(kept, api_state(api, logs=False))
+        check_moved_histories(records, api)
 
 
 def changed_fields(before, now, at=""):

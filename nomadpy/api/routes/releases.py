@@ -1,4 +1,4 @@
-"""/v1/releases and /v1/release/:id."""
+"""/v1/releases, /v1/release/:id and /v1/stack/:name."""
 
 from typing import Any
 
@@ -7,13 +7,13 @@ from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import as_struct, raw_body, write_options
 from nomadpy.api.response import write_response
-from nomadpy.api.rpc_handlers import reader
+from nomadpy.api.rpc_handlers import reader, writer
 from nomadpy.models import calls
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.rpc.methods import releases
-from nomadpy.runtime.errors import InvalidRequestError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError
 
 
 async def _submit(api: Api, request: Request) -> Reply:
@@ -42,10 +42,8 @@ def _job_write(entry: dict[str, Any], namespace: str, region: str) -> calls.JobW
     job = entry.pop("Job", None)
     if not (job and job.get("ID")):
         raise InvalidRequestError("each entry of Jobs must have a Job with an ID")
-    if job.get("Multiregion") or (job.get("Region") or region) not in (region, "global"):
-        raise UnsupportedError(
-            "a release cannot include jobs in other regions; register them one by one", status=501
-        )
+    if job.get("Region") not in (None, "", "global"):
+        region = job["Region"]
     return calls.JobWrite(
         job=job | {"Namespace": namespace, "Region": region},
         submission=as_struct(entry, ReleaseJob).submission,
@@ -75,6 +73,8 @@ async def _scale(api: Api, request: Request) -> Reply:
 
 
 ROUTES = [
+    Route("GET", "/v1/stack/{name}", reader(releases.GET_STACK)),
+    Route("DELETE", "/v1/stack/{name}", writer(releases.DELETE_STACK)),
     Route("GET", "/v1/releases", reader(releases.LIST, words=("stack",))),
     Route("PUT POST", "/v1/releases", _submit),
     Route("PUT POST", "/v1/releases/scale", _scale),

@@ -30,7 +30,6 @@ from nomadpy.importers.registry import ALIASES, FORMATS, convert
 from nomadpy.importers.report import Finding
 from nomadpy.importers.target import Cluster
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.stacks.release import StackRelease
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import each_line, one_line
 from nomadpy.stacks.addresses import addresses_of
@@ -382,7 +381,7 @@ def apply(
             _follow(call, job, response) for job, response in followed if response.get("EvalID")
         }
         status = 1 if 1 in statuses else max(statuses, default=0)
-        has_more = release is not None and (is_waiting or _has_more_to_decide(release.release))
+        has_more = release is not None and (is_waiting or _has_more_to_decide(release))
         if followed and not status and has_more:
             status = follow_stack(call, followed)
     if release is not None:
@@ -397,9 +396,10 @@ def apply(
     return status
 
 
-def _has_more_to_decide(release: StackRelease | None) -> bool:
-    if release is None:
-        return False
+def _has_more_to_decide(deployer: Deployer) -> bool:
+    release = deployer.release
+    if release is None or deployer.other_regions:
+        return bool(deployer.other_regions)
     return bool(release.checked_urls) or any(step.state == "waiting" for step in release.services)
 
 

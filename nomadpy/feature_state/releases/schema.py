@@ -1,6 +1,8 @@
 """Declare the tables of stacks and their releases."""
 
+from nomadpy.models.stacks.parts import ReleasePart
 from nomadpy.models.stacks.release import StoredRelease
+from nomadpy.models.stacks.stack import StoredStack
 from nomadpy.state.engine.table import TableSpec
 
 RELEASES: TableSpec[str, StoredRelease] = TableSpec(
@@ -18,3 +20,17 @@ RELEASES: TableSpec[str, StoredRelease] = TableSpec(
     },
     first_index=1,
 )
+
+STACKS: TableSpec[tuple[str, str], StoredStack] = TableSpec(
+    "stacks", key_type=tuple[str, str], row_type=StoredStack, first_index=1
+)
+"""By namespace and name."""
+
+RELEASE_PARTS: TableSpec[tuple[str, int], ReleasePart] = TableSpec(
+    "release_parts",
+    key_type=tuple[str, int],
+    row_type=ReleasePart,
+    indexes={"write": lambda part: part.write_id},
+    first_index=1,
+)
+"""By write ID and number. It is empty unless the leader is in the middle of a large step."""

@@ -1,4 +1,4 @@
-"""The list of releases in a stack's record, which the servers and every version of the CLI share."""
+"""A stack's numbered releases, in the form that servers edit and that a record holds before log format 16."""
 
 import hashlib
 import json

@@ -73,7 +73,7 @@ class ReleaseFailure(Wire, frozen=True, kw_only=True):
 class StackRelease(Wire, frozen=True, kw_only=True):
     """Times are Unix nanoseconds. Deploying an unchanged stack repeats `number` under a new `id`.
 
-    - number: 0 if the token cannot write the stack's history.
+    - number: its entry in the stack's history. Before log format 16, it is 0 if the token cannot write the stack's record.
     - history_time: when that number was assigned.
     - rollback_to: the release that a person chose to return to.
     - reverts: the jobs that the leader returns to release `reverts_to` after a failure.
@@ -245,3 +245,5 @@ class ReleaseResponse(Wire, frozen=True, kw_only=True):
     warnings: dict[str, str] = _empty()
     not_reverted: dict[str, str] = _empty()
     revert_obstacle: str = ""
+    other_regions: dict[str, StackRelease] = _empty()
+    """The releases of the jobs in other regions. `release` is None if the requested region has none of the jobs."""

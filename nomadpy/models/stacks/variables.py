@@ -12,14 +12,14 @@ MARKER_PREFIX = "nomad/jobs/~preview-"
 
 RECORD_ITEM = "record"
 KEPT_IMAGES_ITEM = "images"
-"""The record's item that lists the registry images of earlier releases, which the servers keep."""
+"""The record's item that lists the registry images which the servers keep for it."""
 VERSION_ITEM = "version"
 RECORD_VERSION = 2
 """A writer that states a version keeps the fields that it does not know."""
 
 
 def record_path(stack: str) -> str:
-    """Return where a stack's history and storage decisions are."""
+    """Return where a stack's storage decisions are."""
     return RECORD_PREFIX + stack
 
 

@@ -1,5 +1,6 @@
-"""Release.*: the releases of stacks."""
+"""Stack.* and Release.*: stacks and their releases."""
 
+from nomadpy.models.calls import Write
 from nomadpy.models.stacks.calls import (
     InstanceProbe,
     PageStatuses,
@@ -21,6 +22,8 @@ SUBMIT = write(
     authorize=of_release,
     slow=True,
 )
+GET_STACK = read("Stack.Get", "namespace:read-job")
+DELETE_STACK = write("Stack.Delete", Write, "namespace:submit-job", "namespace:purge-job")
 SCALE = write(
     "Release.Scale",
     ReleaseScale,

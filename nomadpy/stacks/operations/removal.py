@@ -7,6 +7,7 @@ from typing import NamedTuple
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, if_interrupted
 from nomadpy.api_client.routes.lookups import readable
+from nomadpy.api_client.routes.releases import delete_stack
 from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.routes.volumes import NO_VOLUME, set_volume_aside, volume_details
 from nomadpy.api_client.settings import format_command
@@ -232,15 +233,20 @@ def close_record(client: Client, state: StackState) -> list[str]:
     """Forget a removed stack's releases, and return the names of its remaining volumes."""
     names = {stub.name for stub in views(HostVolumeStub, host_volumes(client, state.namespace))}
     remaining = set(map(base_name, names))
-    if state.can_record:
-        try:
+    try:
+        if state.can_record:
             update_record(
                 client, state.namespace, state.name, lambda record: _close(record, state, remaining)
             )
             if read_items(client, projects_path(state.name), state.namespace, optional=True):
                 write_items(client, projects_path(state.name), {}, state.namespace)
-        except CliError as error:
-            client.warn(str(error))
+    except CliError as error:
+        client.warn(str(error))
+    try:
+        if state.stored is not None:
+            delete_stack(client, state.namespace, state.name)
+    except CliError as error:
+        client.warn(str(error))
     stack_volumes = {*attached_volumes(state.specs), *state.record.anonymous}
     stack_volumes.update(
         *state.record.volumes.values(), (backing.source for backing in state.record.paths.values())

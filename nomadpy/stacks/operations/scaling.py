@@ -1,11 +1,10 @@
 """Scale a stack's services, and keep those counts through later deployments. Functions raise CliError."""
 
 from collections.abc import Callable, Mapping
-from functools import partial
 
 from msgspec.structs import replace
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, if_interrupted
 from nomadpy.api_client.monitoring.command_lock import local_user
 from nomadpy.api_client.routes.releases import scale_stack
@@ -26,7 +25,6 @@ from nomadpy.stacks.operations.services import find_service
 from nomadpy.stacks.operations.status import require_history
 from nomadpy.stacks.record import Record, update_record
 from nomadpy.stacks.releases.submission import as_registrations
-from nomadpy.stacks.releases.without_leader import announce
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.stored_inputs import read_projects
 
@@ -82,26 +80,14 @@ def scale_services(
 def _change_counts(
     client: Client, state: StackState, changes: list[tuple[Service, int]], *, user: str
 ) -> list[tuple[JobText, Row]]:
-    """Scale the services as one release, or one by one if the servers cannot."""
+    """Scale the services as one release."""
     jobs = [JobText(service.job["ID"], state.namespace, "", service.job) for service, _ in changes]
     counts = [
         {"JobID": service.job["ID"], "Group": service.group["Name"], "Count": count}
         for service, count in changes
     ]
     body = {"Stack": state.name, "Counts": counts, "Origin": {"User": user}, "ShareVolumes": True}
-    response = scale_stack(client, state.namespace, body, partial(announce, client))
-    if response is not None and response.release is not None:
-        return as_registrations(jobs, response.release, response.warnings)
-    responses = []
-    for job, row in zip(jobs, counts, strict=True):
-        change = {
-            "Count": row["Count"],
-            "Target": {"Group": row["Group"]},
-            "Message": "stack scale",
-        }
-        path = f"/v1/job/{escaped(job.id)}/scale"
-        responses.append((job, client.put(path, change, doing="scaling")))
-    return responses
+    return as_registrations(jobs, scale_stack(client, state.namespace, body))
 
 
 def _sharing_risk(service: Service, count: int) -> str:

@@ -171,7 +171,7 @@ def require_history(client: Client, name: str) -> tuple[StackState, History]:
     state = _require_stack(client, name)
     if not state.can_record:
         raise CliError(
-            f'This token cannot read the stack\'s history in "{record_path(state.name)}".'
+            f'This token cannot read the stack\'s record in "{record_path(state.name)}".'
         )
     return state, read_history(client, state)
 
@@ -188,11 +188,12 @@ def _require_stack(client: Client, name: str) -> StackState:
 def read_history(client: Client, state: StackState) -> History:
     """Return a stack's releases with its jobs' versions."""
     versions = {job_id: job_versions(client, state.namespace, job_id) for job_id in state.jobs}
+    history = state.history
     return History(
-        state.record.releases,
+        history.releases,
         {job_id: retained for job_id, retained in versions.items() if retained},
         state.record.unfinished,
-        state.record.pins,
+        history.pins,
         stack_releases(client, state.namespace, state.name),
     )
 

@@ -41,7 +41,5 @@ def forecast_revert(client: Client, namespace: str, checked: CheckedStack) -> Re
         response = submit_release(client, namespace, request)
     except ApiError:
         # A token may plan without being able to submit. The real submission reports any other rejection.
-        response = None
-    if response is None:
         return RevertForecast({})
     return RevertForecast(response.not_reverted, response.revert_obstacle)

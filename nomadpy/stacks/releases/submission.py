@@ -1,7 +1,6 @@
 """Submit a plan's jobs to the servers as one release. Functions raise CliError."""
 
 from collections.abc import Sequence
-from functools import partial
 
 import msgspec
 
@@ -9,60 +8,71 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.monitoring.command_lock import local_user
 from nomadpy.api_client.routes.releases import submit_release
 from nomadpy.importers.jobs.stack import JobText
-from nomadpy.models.stacks.release import StackRelease
+from nomadpy.models.stacks.release import ReleaseResponse, ServiceRollout
+from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import registration
 from nomadpy.stacks.plan import StackPlan
-from nomadpy.stacks.releases.without_leader import announce
 from nomadpy.stacks.requests import Row
-from nomadpy.stacks.rollout import RELEASE_ID
+from nomadpy.stacks.rollout import OTHER_RELEASE_IDS, RELEASE_ID
 
 
 def admit(client: Client, plan: StackPlan) -> None:
     """Check that the servers would accept the release, before any service is stopped to make way for it."""
-    removed = [stub.id for stub in plan.checked.pruned if not stub.parent_id]
-    if plan.checked.stack.jobs:
-        submit_release(
-            client, plan.state.namespace, _request(plan) | {"DryRun": True, "Removed": removed}
-        )
+    if _is_release(plan):
+        request = _request(plan) | {"DryRun": True, "Removed": _removed(plan)}
+        submit_release(client, plan.state.namespace, request)
 
 
-def submit(
-    client: Client, plan: StackPlan
-) -> tuple[StackRelease, list[tuple[JobText, Row]]] | None:
-    """Return the release, and each job with the equivalent of a registration's response. None means that nothing was submitted."""
+def submit(client: Client, plan: StackPlan) -> tuple[ReleaseResponse, list[tuple[JobText, Row]]]:
+    """Return the response, which is empty if there was nothing to submit, and `as_registrations` of it."""
+    if not _is_release(plan):
+        return ReleaseResponse(), []
     jobs = plan.checked.stack.jobs
-    if not jobs:
-        return None
-    namespace = plan.state.namespace
-    response = submit_release(client, namespace, _request(plan), partial(announce, client))
-    if response is None or (release := response.release) is None:
-        return None
-    started = {step.job_id for step in release.services if step.index}
+    response = submit_release(client, plan.state.namespace, _request(plan))
+    steps = response.release.services if response.release else ()
+    started = {step.job_id for step in steps if step.index}
     quiet = {change.job for change in plan.changes if change.action in ("unchanged", "run again")}
     for job in jobs:
         if job.id in started and job.id not in quiet:
             client.report(f'Registered job "{job.id}"', "job", job.id)
-    return release, as_registrations(jobs, release, response.warnings)
+    for region, release in response.other_regions.items():
+        client.report(one_line(f'Submitted release {release.number} in region "{region}"'))
+    return response, as_registrations(jobs, response)
 
 
 def as_registrations(
-    jobs: Sequence[JobText], release: StackRelease, warnings: dict[str, str]
+    jobs: Sequence[JobText], response: ReleaseResponse
 ) -> list[tuple[JobText, Row]]:
-    """Return each of a release's jobs with the equivalent of a registration's response."""
-    steps = {step.job_id: step for step in release.services}
+    """Return each job with the equivalent of a registration's response. A job in another region has no evaluation."""
+    release = response.release
+    steps = {step.job_id: step for step in release.services} if release else {}
+    other_ids = {region: other.id for region, other in response.other_regions.items()}
     registered = []
     for job in jobs:
-        step = steps[job.id]
+        step = steps.get(job.id) or ServiceRollout(job_id=job.id)
         row = {
-            RELEASE_ID: release.id,
+            RELEASE_ID: release.id if release else "",
+            OTHER_RELEASE_IDS: other_ids,
             "EvalID": step.eval_id,
             "EvalCreateIndex": step.index if step.eval_id else 0,
             "JobModifyIndex": step.job_modify_index if step.index else 0,
-            "Warnings": warnings.get(job.id, ""),
-            "Index": release.create_index,
+            "Warnings": response.warnings.get(job.id, ""),
+            "Index": release.create_index if release else 0,
         }
         registered.append((job, row))
     return registered
+
+
+def _is_release(plan: StackPlan) -> bool:
+    """A plan without jobs still changes the history if it rolls back, or removes only some of the stack's jobs."""
+    if plan.checked.stack.jobs:
+        return True
+    removed = _removed(plan)
+    return bool((removed or plan.scope.rollback_to) and plan.state.jobs.keys() - set(removed))
+
+
+def _removed(plan: StackPlan) -> list[str]:
+    return [stub.id for stub in plan.checked.pruned if not stub.parent_id]
 
 
 def _request(plan: StackPlan) -> Row:

@@ -1,7 +1,4 @@
-"""Find out which declared ports a service without a health check has opened.
-
-A port that never opens is assumed to be unused. That is wrong if the previous release listened on it.
-"""
+"""Find out which declared ports a service without a health check has not opened."""
 
 import contextlib
 
@@ -13,12 +10,6 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.service import AllocCheckStatus
 from nomadpy.models.stacks.ports import port_gates
 from nomadpy.stacks.requests import live_allocations
-
-
-def open_ports(client: Client, namespace: str, job: str) -> set[str]:
-    """Return the ports that one of the job's instances has opened, each as "port N"."""
-    gates = _passed_gates(client, namespace, job)
-    return {port for port, is_open in gates.items() if is_open}
 
 
 def closed_ports(client: Client, namespace: str, job: str) -> list[str]:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nomadpy.feature_state.registry import SCHEMA
-from nomadpy.feature_state.releases.commands import ReleaseWrite
+from nomadpy.feature_state.releases.commands import ReleaseStage, ReleaseWrite, StackMigrate
 from nomadpy.fsm.commands import (
     ACLAuthMethodUpsert,
     ACLBindingRuleUpsert,
@@ -187,7 +187,9 @@ def full() -> Snapshot:
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
     _add_run(m)
     release = next(command for command in COMMANDS if isinstance(command, ReleaseWrite))
-    m.run(ReleaseWrite(row=release.row))
+    migration = next(command for command in COMMANDS if isinstance(command, StackMigrate))
+    m.run(ReleaseWrite(row=release.row, stack=migration.stack))
+    m.run(next(command for command in COMMANDS if isinstance(command, ReleaseStage)))
     _add_archive(m)
     return m.state
 
@@ -316,9 +318,9 @@ def test_jobs_are_written_once_and_shared_again() -> None:
     assert a1.job is a2.job
     assert a3.job is restored.job_version("default", "web", 9)
     text = b"".join(persist.write(full()))
-    # The versions of web, and db. The periodic job's status differs from its stored version's. The rest are a launch
-    # and a framework task.
-    assert text.count(b"mock_driver") == 6 + 1 + 1 + 2 + 2 + 1 + 2
+    # The versions of web, and db. The periodic job's status differs from its stored version's. The rest are a launch,
+    # a framework task and the two jobs of a release's part.
+    assert text.count(b"mock_driver") == 6 + 1 + 1 + 2 + 2 + 1 + 2 + 2
 
 
 def test_equal_parts_of_allocations_are_one_object_after_a_restore() -> None:

@@ -158,6 +158,8 @@ ROWS = [
         "PUT POST", "/v1/releases/scale", f"{_SUBMIT}|namespace:scale-job", 400, body={"Stack": "a"}
     ),
     Row("GET", "/v1/releases", "namespace:read-job"),
+    Row("GET", "/v1/stack/none", "namespace:read-job", 404),
+    Row("DELETE", "/v1/stack/none", f"{_SUBMIT}|namespace:purge-job"),
     Row("GET", "/v1/release/none", "namespace:read-job", 404),
     # -- runs, which are our own
     Row("PUT POST", "/v1/job/{job}/runs", "namespace:dispatch-job", 400, 404, body={}),

@@ -6,7 +6,14 @@ field's default.
 
 from pathlib import Path
 
-from nomadpy.feature_state.releases.commands import ReleasesDelete, ReleaseWrite
+from nomadpy.feature_state.releases.commands import (
+    ReleasesDelete,
+    ReleaseStage,
+    ReleaseUnstage,
+    ReleaseWrite,
+    StackDelete,
+    StackMigrate,
+)
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.packing import pack
@@ -71,7 +78,10 @@ from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
-from nomadpy.models.stacks.release import ServiceRollout, StackRelease, StoredRelease
+from nomadpy.models.stacks.history import JobRelease, Release, ReleaseList
+from nomadpy.models.stacks.parts import JobStart, ReleasePart
+from nomadpy.models.stacks.release import ServiceRollout, StackRelease, StagedJob, StoredRelease
+from nomadpy.models.stacks.stack import StoredStack
 from tests.support.fsm.fsm_samples import alloc, deployment, evaluation, job, node, plan
 
 CASES = Path(__file__).parents[2] / "fsm/cases"
@@ -816,6 +826,22 @@ COMMANDS: list[c.Command] = [
     c.RunsArchive(segments=[b"compressed runs"], oversized=["r2"]),
     c.RunSegmentCompact(number=512, erased=(0, 7), data=b"compressed runs"),
     c.RunSegmentsDelete(numbers=[512, 513]),
+    ReleaseStage(
+        part=ReleasePart(
+            write_id="w1",
+            number=1,
+            starts=(JobStart(staged=StagedJob(job=job("shop-web")), enforce_index=0),),
+            waiting=(StagedJob(job=job("shop-db")),),
+        )
+    ),
+    ReleaseUnstage(write_ids=["w1"]),
+    StackMigrate(
+        stack=StoredStack(namespace="default", name="shop").with_history(
+            ReleaseList([Release(1, 5, "deployed", "added web", {"web": JobRelease(4, "ab")})])
+        ),
+        record=c.VariableSet(namespace="default", path="nomad/jobs/~stack-shop", sealed=_SEALED),
+    ),
+    StackDelete(namespace="default", name="gone"),
 ]
 
 

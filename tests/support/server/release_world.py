@@ -4,6 +4,7 @@ import contextlib
 import json
 
 from nomadpy.feature_state.releases.releases import newest
+from nomadpy.feature_state.releases.schema import STACKS
 from nomadpy.models.allocations.allocation import TaskState
 from nomadpy.models.allocations.handover import is_unreplaced
 from nomadpy.models.calls import JobWrite
@@ -116,7 +117,9 @@ class App:
         return await self.result()
 
     async def history(self, field="status"):
-        """Return a field of the entries that every version of the CLI reads."""
+        """Return a field of each of the stack's releases, wherever the log format keeps them."""
+        if stored := self.world.state.rows(STACKS).get(("default", "app")):
+            return [getattr(entry, field) for entry in stored.history().releases]
         variable = await self.world.get(variables.GET, "nomad/jobs/~stack-app")
         return [entry[field] for entry in json.loads(variable["Items"]["record"])["releases"]]
 

@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from datetime import datetime
 from functools import partial
 
+from nomadpy.feature_state.releases.commands import StackDelete
+from nomadpy.feature_state.releases.schema import STACKS
 from nomadpy.fsm.commands import VariableDelete
 from nomadpy.models import calls
 from nomadpy.models.access.variable import StoredVariable
@@ -102,6 +104,8 @@ class PreviewExpiry(Duty):
         for variable in snapshot.variables(namespace, record_path(name)):
             if variable.path in (record_path(name), lock_path(name)):
                 yield partial(propose, VariableDelete(namespace=namespace, path=variable.path))
+        if snapshot.rows(STACKS).get((namespace, name)):
+            yield partial(propose, StackDelete(namespace=namespace, name=name))
         yield partial(
             propose, VariableDelete(namespace=namespace, path=marker.path, cas=marker.modify_index)
         )

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.jobspec.children import is_parent
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.job import DATABASE_META, Job
@@ -33,7 +34,6 @@ from nomadpy.server.applications.releases.judging import (
 from nomadpy.server.applications.releases.node_queries import NodeQueries
 from nomadpy.server.applications.releases.pages import busy_pages
 from nomadpy.server.applications.releases.progress import is_serving
-from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
 from nomadpy.server.applications.releases.trials.planning import plan_trials
 from nomadpy.server.kernel.endpoint_base import Services

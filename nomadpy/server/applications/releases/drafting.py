@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.migrations import migrations_of, without_instances
@@ -32,7 +33,6 @@ from nomadpy.models.stacks.release import (
 )
 from nomadpy.server.applications.releases.ordering import one_at_a_time
 from nomadpy.server.applications.releases.progress import runs_other_version
-from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.jobs import same_spec
 
@@ -77,8 +77,12 @@ def numbered(
 ) -> StoredRelease:
     """Add a release to `history`, and return it with its number and its fallback."""
     release = row.release
-    _close_open_entries(history, previous, state, release.namespace)
     jobs = {job.id: job for job in stack_jobs(state, release.namespace, release.stack)}
+    if jobs and row.staged and not history.releases:
+        # Jobs that were registered without a release are still something to return to.
+        time_ns = max(job.submit_time for job in jobs.values())
+        add_release(history, list(map(job_document, jobs.values())), time_ns, "already deployed")
+    _close_open_entries(history, previous, state, release.namespace)
     for job_id, staged in row.staged.items():
         if job_id not in jobs or not same_spec(jobs[job_id], staged.job):
             # This is a lower bound until the release's result records the real index.
@@ -176,7 +180,7 @@ def _step(job: Job, state: Snapshot, *, is_migration: bool) -> ServiceRollout:
 def _close_open_entries(
     history: ReleaseList, previous: StoredRelease | None, state: Snapshot, namespace: str
 ) -> None:
-    """An earlier CLI records no result for a release that it did not follow. That one worked if its services became stable."""
+    """A release that no server carried out has no result. It worked if its services became stable."""
     for entry in history.releases:
         if entry.status != SUBMITTED:
             continue

@@ -8,12 +8,15 @@ from msgspec.structs import replace
 
 from nomadpy.feature_state.releases import releases
 from nomadpy.feature_state.releases.schema import RELEASES
+from nomadpy.feature_state.releases.stacks import stack_jobs
+from nomadpy.fsm.formats import require_format
 from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.calls import ReleaseSubmit
 from nomadpy.models.stacks.history import job_digest
+from nomadpy.models.stacks.parts import PARTS_FORMAT
 from nomadpy.models.stacks.release import (
     MAX_JOBS,
     MAX_TEXT,
@@ -24,6 +27,7 @@ from nomadpy.models.stacks.release import (
     StagedJob,
     StoredRelease,
 )
+from nomadpy.models.stacks.stack import STACKS_FORMAT
 from nomadpy.models.stacks.variables import record_path
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import jobs as job_methods
@@ -32,7 +36,6 @@ from nomadpy.runtime.errors import (
     ConflictError,
     InvalidRequestError,
     TooLargeError,
-    UnsupportedError,
     ValidationError,
 )
 from nomadpy.runtime.printable import one_line
@@ -45,7 +48,7 @@ from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor
 from nomadpy.server.applications.releases.reverting import forecast_revert
 from nomadpy.server.applications.releases.steps import start_jobs
-from nomadpy.server.applications.releases.writes import command_for
+from nomadpy.server.applications.releases.writes import propose_step
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.query import Found
@@ -58,8 +61,10 @@ from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.table import values
 from nomadpy.state.tables import jobs
 
-MAX_BYTES = 3 << 20
-"""For a release's jobs and their sources, which share one log entry."""
+MAX_BYTES = 15 << 20
+"""For a release's jobs and their sources, which must fit in the RPC frame that takes them to the leader."""
+_MAX_ENTRY_BYTES = 3 << 20
+"""The limit while a release cannot be staged in parts."""
 _ATTEMPTS = 5
 
 
@@ -116,12 +121,8 @@ class Releases:
         )
 
     async def submit(self, context: CallContext, request: ReleaseSubmit) -> Answer:
-        """Admit all of a release's jobs, and then store it and start the first of them in one log entry."""
-        _check(request)
-        if request.rollback_to and not _may_revert(context, request.options.namespace):
-            raise UnsupportedError(
-                "a rollback by the servers needs submit-job or revert-job", status=501
-            )
+        """Admit all of a release's jobs, and then store it and start the first of them, all at once."""
+        _check(request, self._core.snapshot())
         request_id = request.options.request_id
         for attempt in range(1, _ATTEMPTS):
             try:
@@ -156,7 +157,7 @@ class Releases:
         may_access = functools.partial(
             context.principal.rights.allows_variable, namespace, record_path(request.stack)
         )
-        if may_access("read") and may_access("write"):
+        if state.log_format() >= STACKS_FORMAT or (may_access("read") and may_access("write")):
             editor = RecordEditor(self._services, namespace, request.stack)
             row = numbered(row, editor.history, previous, state)
             row = with_overlapped(row, editor.history, previous, state)
@@ -170,7 +171,7 @@ class Releases:
             row = await with_baseline(self._services, row, previous)
         health = functools.partial(health_cache(self._services).of, state)
         step = start_jobs(row, Observed(state, core.clock.now_ns(), health, variables))
-        applied = await core.propose(command_for(core, state, step, record), request_id=request_id)
+        applied = await propose_step(core, state, step, record, request_id)
         stored = core.snapshot().rows(RELEASES).get(applied.value) or row
         return written(ReleaseResponse(release=stored.release, warnings=warnings), applied.index)
 
@@ -236,18 +237,25 @@ def _forecast(
     return ReleaseResponse(warnings=warnings, not_reverted=forecast_revert(row, state, variables))
 
 
-def _check(request: ReleaseSubmit) -> None:
+def _check(request: ReleaseSubmit, state: Snapshot) -> None:
     namespace = single(request.options)
     if not request.stack or "/" in request.stack or path_error(record_path(request.stack)):
         raise InvalidRequestError(
             "Stack must be a name of letters, digits, hyphens and underscores"
         )
-    if not 0 < len(request.jobs) <= MAX_JOBS:
+    # A release without jobs records the ones that the stack has.
+    if len(request.jobs) > MAX_JOBS or not (
+        request.jobs or stack_jobs(state, namespace, request.stack)
+    ):
         raise InvalidRequestError(f"a release must have between 1 and {MAX_JOBS} jobs")
-    if len(msgspec.msgpack.encode(request)) > MAX_BYTES:
+    size = len(msgspec.msgpack.encode(request))
+    if size > MAX_BYTES:
         raise TooLargeError(
-            f"a release's jobs are limited to {MAX_BYTES >> 20} MiB; register them one by one"
+            f"a release's jobs are limited to {MAX_BYTES >> 20} MiB; deploy some of its services at a time"
         )
+    if size > _MAX_ENTRY_BYTES:
+        feature = f"a release of over {_MAX_ENTRY_BYTES >> 20} MiB"
+        require_format(feature, PARTS_FORMAT, state.log_format())
     for write in request.jobs:
         namespaces = {write.options.namespace, write.job.get("Namespace") or namespace}
         stack = (write.job.get("Meta") or {}).get(STACK_KEY)

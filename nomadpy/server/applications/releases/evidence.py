@@ -3,6 +3,7 @@
 import asyncio
 import functools
 
+from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.models.network.ingress import Route
 from nomadpy.models.stacks.ports import describe_closed
 from nomadpy.models.stacks.release import ReleaseFailure, StoredRelease
@@ -19,7 +20,6 @@ from nomadpy.server.applications.releases.judging import (
 from nomadpy.server.applications.releases.node_queries import NodeQueries
 from nomadpy.server.applications.releases.pages import moved_urls
 from nomadpy.server.applications.releases.progress import current_allocations
-from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
 from nomadpy.server.applications.releases.trials.runner import TrialRunner
 from nomadpy.server.kernel.endpoint_base import Services

@@ -5,7 +5,6 @@ import functools
 
 from nomadpy.feature_state.releases.commands import ReleasesDelete
 from nomadpy.feature_state.releases.schema import RELEASES
-from nomadpy.fsm.commands import VariableSet
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.models.stacks.release import ReleaseFailure, StoredRelease
@@ -21,9 +20,9 @@ from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.applications.releases.evidence import EvidenceCollector
 from nomadpy.server.applications.releases.progress import Observed
-from nomadpy.server.applications.releases.record import RecordEditor
+from nomadpy.server.applications.releases.record import HistoryWrite, RecordEditor
 from nomadpy.server.applications.releases.steps import Step, fail, next_step
-from nomadpy.server.applications.releases.writes import command_for
+from nomadpy.server.applications.releases.writes import propose_step
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
@@ -148,7 +147,7 @@ class ReleaseKeeper(Duty):
         has_result = release.status != before.release.status
         changes_history = has_result or step.row.fallback != before.fallback
         record = self._record(step.row) if changes_history and release.number else None
-        await self._core.propose(command_for(self._core, state, step, record))
+        await propose_step(self._core, state, step, record)
         if has_result:
             log.info(
                 "release has a result",
@@ -158,7 +157,7 @@ class ReleaseKeeper(Duty):
                 status=release.status,
             )
 
-    def _record(self, row: StoredRelease) -> VariableSet | None:
+    def _record(self, row: StoredRelease) -> HistoryWrite | None:
         """A damaged record must not keep a bad release in place."""
         try:
             editor = RecordEditor(self._services, row.release.namespace, row.release.stack)

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.feature_state.releases.schema import STACKS
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.network.requests import ReleaseMark
 from nomadpy.models.stacks.history import ReleaseList
@@ -36,12 +37,15 @@ def release_marks(
 def _stack_releases(
     keyring: Keyring, reads: Reads, namespace: str, stack: str
 ) -> list[ReleaseMark]:
-    try:
-        items = stored_items(reads, keyring, namespace, record_path(stack))
-        record = msgspec.json.decode(items.get(RECORD_ITEM, "{}"), type=ReleaseList)
-    except NomadError, msgspec.DecodeError, RecursionError:
-        log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
-        return []
+    if stored := reads.rows(STACKS).get((namespace, stack)):
+        record = stored.history()
+    else:
+        try:
+            items = stored_items(reads, keyring, namespace, record_path(stack))
+            record = msgspec.json.decode(items.get(RECORD_ITEM, "{}"), type=ReleaseList)
+        except NomadError, msgspec.DecodeError, RecursionError:
+            log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
+            return []
     return [
         ReleaseMark(stack=stack, number=release.number, time=release.time_ns)
         for release in record.releases

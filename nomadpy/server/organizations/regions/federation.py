@@ -30,8 +30,9 @@ class Federation:
         dispatcher.register(regions.HELLO, self.peers.handle_hello)
         Forwarding(settings, dispatcher, self.peers)
         SharedSource(services, dispatcher.guard)
+        self.multiregion_writes: MultiregionWrites | None = None
         if settings.federated_regions:
-            MultiregionWrites(services)
+            self.multiregion_writes = MultiregionWrites(services)
             services.duties.add(MultiregionWatcher(services, self.peers))
         if settings.replicates_from:
             services.duties.add(self._replication)

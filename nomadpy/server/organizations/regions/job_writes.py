@@ -8,7 +8,9 @@ A job with a `Rollout`, such as the output of `job inspect`, is already one regi
 stays in that region.
 """
 
+import contextlib
 import functools
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -64,13 +66,7 @@ class MultiregionWrites:
         if not names:
             return await here(context, request)
         home = self._home(names)
-        unenforced = msgspec.structs.replace(request, enforce_index=None)
-        checks = {
-            name: await self._call_region(
-                name, jobs.CHECK_COPY, request if name == home else unenforced
-            )
-            for name in names
-        }
+        checks = await self._checks(request, names)
         responses: dict[str, Answer] = {}
         for name, copy in _copies(request, checks).items():
             try:
@@ -91,6 +87,21 @@ class MultiregionWrites:
             for name in dropped
         ]
         return _from_region(responses[home], home, [*notes, *count_warnings(request.job)])
+
+    async def checked_copies(self, request: JobWrite) -> dict[str, JobWrite]:
+        """Return each region's copy once all have validated theirs, or none for a job that needs no copies."""
+        names = self._regions_of(request)
+        return _copies(request, await self._checks(request, names)) if names else {}
+
+    async def _checks(self, request: JobWrite, names: list[str]) -> dict[str, CheckedCopy]:
+        home = self._home(names)
+        unenforced = msgspec.structs.replace(request, enforce_index=None)
+        return {
+            name: await self._call_region(
+                name, jobs.CHECK_COPY, request if name == home else unenforced
+            )
+            for name in names
+        }
 
     async def check(self, context: CallContext, request: JobWrite) -> CheckedCopy:
         """Validate this region's copy, raising the same errors as a registration."""
@@ -203,15 +214,22 @@ class MultiregionWrites:
     async def _call_region[Q: msgspec.Struct, R: msgspec.Struct](
         self, region: str, method: Method[Q, R], request: Q
     ) -> R:
-        try:
+        with contextlib.nullcontext() if region == self._region else in_region(region):
             return await RegionCaller(self._router, region).call(method, request)
-        except DefiniteError as error:
-            if region == self._region or f'region "{region}"' in error.message:
-                raise
-            text = f'{error.message.rstrip()} (region "{region}")'
-            raise type(error)(
-                text, status=error.status, subcode=error.subcode, **error.details
-            ) from error
+
+
+@contextlib.contextmanager
+def in_region(region: str) -> Iterator[None]:
+    """Name the region in a DefiniteError that the block raises."""
+    try:
+        yield
+    except DefiniteError as error:
+        if f'region "{region}"' in error.message:
+            raise
+        text = f'{error.message.rstrip()} (region "{region}")'
+        raise type(error)(
+            text, status=error.status, subcode=error.subcode, **error.details
+        ) from error
 
 
 def _copies(request: JobWrite, checks: dict[str, CheckedCopy]) -> dict[str, JobWrite]:

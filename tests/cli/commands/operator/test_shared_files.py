@@ -9,7 +9,7 @@ import msgspec.inspect as types
 import pytest
 
 from nomadpy.feature_state.registry import SCHEMA
-from nomadpy.feature_state.releases.schema import RELEASES
+from nomadpy.feature_state.releases.schema import RELEASE_PARTS, RELEASES
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
 from nomadpy.state import schema
@@ -101,6 +101,7 @@ def test_a_redacted_snapshot_has_no_planted_secret(tmp_path, capsys):
             (schema.RUNS, "r"),
             (schema.RUN_SEGMENTS, 1),
             (RELEASES, "r"),
+            (RELEASE_PARTS, None),
             (schema.SERVICES, None),
             (schema.SERVICE_DETAILS, None),
             (schema.HOST_VOLUMES, None),

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from nomadpy.feature_state.releases.commands import StackDelete
 from nomadpy.models.jobs.preview import preview_name
 from nomadpy.models.stacks.variables import MARKER_PREFIX, lock_path, record_path
 from nomadpy.server.applications.previews.expiry import PreviewExpiry
@@ -26,7 +27,11 @@ async def deleted(jobs=(), *, is_renewed=False):
             SimpleNamespace(id=name, name=name) for name in ("shop-db", f"{NAME}-db", f"{NAME}x-db")
         ],
     )
-    propose = AsyncMock(side_effect=lambda command: steps.append(command.path))
+    propose = AsyncMock(
+        side_effect=lambda command: steps.append(
+            command if isinstance(command, StackDelete) else command.path
+        )
+    )
     deregister = AsyncMock(side_effect=lambda _, call: steps.append((call.job_id, call.purge)))
     delete = AsyncMock(side_effect=lambda _, call: steps.append(call.id))
     services = Mock(core=Mock(snapshot=lambda: snapshot, propose=propose))
@@ -40,7 +45,13 @@ async def test_jobs_are_purged_a_round_before_their_data():
 
 
 async def test_only_the_previews_own_data_is_deleted_and_its_marker_last():
-    assert await deleted(["shop-web"]) == [OWN[0], f"{NAME}-db", *OWN[1:], MARKER]
+    assert await deleted(["shop-web"]) == [
+        OWN[0],
+        f"{NAME}-db",
+        *OWN[1:],
+        StackDelete(namespace="n", name=NAME),
+        MARKER,
+    ]
 
 
 @pytest.mark.parametrize("jobs", [[], [f"{NAME}-web"]])

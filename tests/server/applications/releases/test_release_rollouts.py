@@ -267,7 +267,8 @@ async def test_the_leader_does_nothing_that_the_token_could_not(rules):
             )
             release = await app.result()
         assert (release.status, release.reverts) == ("failed", ())
-        assert bool(admin.world.state.variable("default", "nomad/jobs/~stack-app")) == bool(rules)
+        assert admin.world.state.variable("default", "nomad/jobs/~stack-app") is None
+        assert await app.history() == ["deployed", "failed"]
         assert release.origin.token != "root"
         assert release.origin.user.isprintable()
 

@@ -6,7 +6,14 @@ import msgspec
 import pytest
 
 from nomadpy.feature_state.registry import SCHEMA
-from nomadpy.feature_state.releases.commands import ReleasesDelete, ReleaseWrite
+from nomadpy.feature_state.releases.commands import (
+    ReleasesDelete,
+    ReleaseStage,
+    ReleaseUnstage,
+    ReleaseWrite,
+    StackDelete,
+    StackMigrate,
+)
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.codec import commands_of
 from nomadpy.models.access.auth_method import (
@@ -294,6 +301,10 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.RunStart), "JobRegistered: Job/etl/dispatch-1 Evaluation/e9"),
     (sample_command(ReleaseWrite), "JobRegistered: Job/shop-web"),
     (sample_command(ReleasesDelete), ""),
+    (sample_command(ReleaseStage), ""),
+    (sample_command(ReleaseUnstage), ""),
+    (sample_command(StackMigrate), ""),
+    (sample_command(StackDelete), ""),
     (sample_command(c.RunCancel), ""),
     (sample_command(c.RunsCancel), ""),
     (sample_command(c.WarmRunStart), ""),

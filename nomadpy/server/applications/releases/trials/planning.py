@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Collection, Sequence
 
+from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import is_converted
@@ -14,7 +15,6 @@ from nomadpy.server.applications.releases.pages import (
     pages_of,
 )
 from nomadpy.server.applications.releases.progress import current_allocations
-from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.state.engine.snapshot import Snapshot
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.feature_state.releases.release_trials import JobTrial, Trials, trials_of
+from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.network.ingress import Route
@@ -31,7 +32,6 @@ from nomadpy.server.applications.releases.pages import (
     with_current_routes,
 )
 from nomadpy.server.applications.releases.progress import current_allocations
-from nomadpy.server.applications.releases.record import stack_jobs
 from nomadpy.server.applications.releases.roles import workers_among
 from nomadpy.server.applications.releases.trials import comparison
 from nomadpy.server.applications.releases.trials.page_checks import Doubt, Patience, doubt_of, fails

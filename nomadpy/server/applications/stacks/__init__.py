@@ -1,0 +1,1 @@
+"""The table of stacks: its endpoints, and its upkeep."""
