@@ -97,6 +97,8 @@ def install(
     """
     environment, wanted = (VERSIONS / name).resolve(), [layers.Layer(*row) for row in runtime]
     base = layers.RUNTIMES / wanted[0].name
+    if {layer.name for layer in wanted} - set(layers.installed()):
+        report(f"Installing Python {layers.PYTHON} and the locked libraries")
     for layer in wanted:
         layers.install(report, layer, base, script=script, channel=channel, uploads=uploads)
     is_new = not (environment / layers.COMPLETE).exists()
