@@ -185,6 +185,23 @@ def test_the_upgrade_fails_no_request_or_run_and_restarts_no_container(site):
         runs.finish()
 
 
+def test_the_cluster_can_go_back_to_the_distributions_python_until_it_is_finalized(site):
+    def pythons():
+        programs = (
+            host.run(f"readlink /proc/{host.main_pid('nomadpy')}/exe") for host in site.hosts
+        )
+        return {program.split("/")[1] for program in programs}
+
+    before = containers(site)
+    assert pythons() == {"opt"}
+    with site.step("Go back"), visits(site) as requests:
+        site.nomadpy(f"cluster upgrade -yes -to {PREVIOUS_VERSION}")
+        assert (set(versions(site)), pythons()) == ({PREVIOUS_VERSION}, {"usr"})
+        site.nomadpy("cluster upgrade -yes")
+    assert not errors(requests)
+    assert (containers(site), pythons()) == (before, {"opt"})
+
+
 def test_the_previous_cli_and_sdk_work_before_and_after_finalization(site):
     use_previous_tools(site, "pending")
     with site.step("Finalize"):

@@ -359,7 +359,7 @@ def test_a_removal_is_finished_after_power_cuts(site):
 def test_an_addition_is_finished_after_power_cuts(site):
     alpha = site.hosts[0]
     add = f"cluster add -server -client root@{alpha.address}"
-    site.cut_power(add, alpha, "Installing nomadpy and")
+    site.cut_power(add, alpha, "Installing Python")
     site.cut_power(add, alpha, "starting the agent", "enable --now nomadpy")
     site.nomadpy(add)
     assert [server["Voter"] for server in site.get("cluster/status")["Servers"]] == [True] * 3

@@ -135,7 +135,7 @@ def test_setup_and_the_first_deployment_survive_power_cuts(tmp_path):
             (cutter.printed, "Updating the package lists", 0.5),
             (cutter.created, "/var/lib/dpkg/info", 3),
             (cutter.printed, "Setting up", 1),
-            (cutter.printed, "Installing nomadpy", 10),
+            (cutter.printed, "Installing Python", 10),
             (cutter.printed, "Setting up containerd", 2),
             (cutter.created, "/var/lib/docker", 0.5),
             (cutter.created, "/var/lib/nomadpy/tls", 0.1),
