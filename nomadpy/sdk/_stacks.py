@@ -4,13 +4,10 @@ import contextlib
 from collections.abc import Iterator
 from datetime import timedelta
 
-import msgspec
-
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.monitoring.retrying_reads import passes
 from nomadpy.api_client.progress import Listener, ProgressEvent
-from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -128,13 +125,6 @@ class _TimedRollout(Rollout):
         super().__init__(client)
         self._transport, self._deadline = transport, deadline
         self.failures: list[str] = []
-
-    def watch[View: msgspec.Struct](
-        self, kind: type[View], job: JobText, part: str
-    ) -> Iterator[list[View]]:
-        for rows in super().watch(kind, job, part):
-            yield rows
-            self.pause(job.id)
 
     def monitor(self, evaluation: Evaluation, response: JobRegisterResponse) -> int | None:
         job_id, path = evaluation.job_id, f"{job_path(evaluation.job_id)}/health"

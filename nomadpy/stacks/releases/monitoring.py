@@ -53,12 +53,6 @@ class RolloutMonitor(ABC):
     def monitor(self, evaluation: Evaluation, response: JobRegisterResponse, /) -> int | None:
         """Follow an evaluation and its deployment. Returns 0, 1 or NOT_PLACED, or None if it placed tasks without one."""
 
-    def watch[View: msgspec.Struct](
-        self, kind: type[View], job: JobText, part: str
-    ) -> Iterator[list[View]]:
-        """See `watch_job`. A front end can override this to limit the wait."""
-        return watch_job(self.client, kind, job, part)
-
     def pause(self, status: str) -> None:  # noqa: B027 - optional
         """Called about once a second while a release makes no progress. A front end can raise an error to end the wait."""
 
