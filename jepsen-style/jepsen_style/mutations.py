@@ -23,6 +23,9 @@ from nomadpy.agent.network.alloc_networks import AllocNetworks, Record
 from nomadpy.agent.network.firewall import Firewall
 from nomadpy.agent.network.plugins import Plugins
 from nomadpy.agent.network.settings import NetworkSettings
+from nomadpy.feature_state.kv.commands import KVApply
+from nomadpy.feature_state.network import node_subnets
+from nomadpy.feature_state.warm_runs import WarmRunStart, WorkersReport
 from nomadpy.fsm import commands
 from nomadpy.fsm.commands import Applied, Command
 from nomadpy.models.access.variable import Written
@@ -41,7 +44,6 @@ from nomadpy.server.server import Server
 from nomadpy.server.storage.csi import decide, views
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import node_subnets
 
 KIT_CA = "nomadpy fault-injection kit CA"
 
@@ -213,7 +215,7 @@ def _drop_writes(server: Server, propose: Propose) -> Propose:
 
 def _ignore_run_key(_: Server, propose: Propose) -> Propose:
     async def broken(command: Command, **options: Any) -> Applied:
-        if isinstance(command, commands.WarmRunStart):
+        if isinstance(command, WarmRunStart):
             command = msgspec.structs.replace(command, idempotency_key="")
         return await propose(command, **options)
 
@@ -235,7 +237,7 @@ def _swap_responses(_: Server, propose: Propose) -> Propose:
         return msgspec.structs.replace(update, outcome=outcome)
 
     async def broken(command: Command, **options: Any) -> Applied:
-        if isinstance(command, commands.WorkersReport):
+        if isinstance(command, WorkersReport):
             command = msgspec.structs.replace(command, updates=list(map(swapped, command.updates)))
         return await propose(command, **options)
 
@@ -271,7 +273,7 @@ def _lock_twice(server: Server, propose: Propose) -> Propose:
 
 def _kv_ignore_check(_: Server, propose: Propose) -> Propose:
     async def broken(command: Command, **options: Any) -> Applied:
-        if isinstance(command, commands.KVApply):
+        if isinstance(command, KVApply):
             operations = [
                 msgspec.structs.replace(operation, verb="set")
                 if operation.verb == "cas"
@@ -286,7 +288,7 @@ def _kv_ignore_check(_: Server, propose: Propose) -> Propose:
 
 def _kv_lock_twice(_: Server, propose: Propose) -> Propose:
     async def broken(command: Command, **options: Any) -> Applied:
-        if isinstance(command, commands.KVApply) and command.operations[0].verb == "lock":
+        if isinstance(command, KVApply) and command.operations[0].verb == "lock":
             evict = SealedOperation(verb="delete", key=command.operations[0].key)
             command = msgspec.structs.replace(command, operations=[evict, *command.operations])
         return await propose(command, **options)

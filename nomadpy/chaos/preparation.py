@@ -48,6 +48,7 @@ from nomadpy.chaos.random_schedule import draw_schedule, schedule_text
 from nomadpy.chaos.sandbox import check_commands, check_variables
 from nomadpy.chaos.services import Services
 from nomadpy.faults.schedule import Step
+from nomadpy.feature_state.service_faults import would_mask
 from nomadpy.models.faults import (
     INSTANT_KINDS,
     KILLING_KINDS,
@@ -57,7 +58,6 @@ from nomadpy.models.faults import (
 from nomadpy.models.jobs.health import DEGRADED
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SeededEntropy
-from nomadpy.state.tables.service_faults import would_mask
 
 MAX_REQUESTS = 500_000
 MAX_PROBES = 20

@@ -12,10 +12,10 @@ from nomadpy.config.integrations.consul import consul_of
 from nomadpy.config.integrations.identities import identity_settings
 from nomadpy.config.model import Config
 from nomadpy.config.server_options import ServerOptions
+from nomadpy.feature_state.node_pool_scaling.requests import PoolRules
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.cluster.operator import AutopilotConfiguration, PreemptionConfig
 from nomadpy.raft.config import RaftConfig
-from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.server.kernel.settings import (
     SCHEDULER_TYPES,
     ApmSettings,

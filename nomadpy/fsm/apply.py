@@ -30,25 +30,15 @@ from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.checksum import Sums, table_sums
 from nomadpy.state.persistence.format_9 import held_indexes
 from nomadpy.state.persistence.packed_rows import PACKED_SINCE, PackedRows
-from nomadpy.state.schema import (
-    CLUSTER,
-    JOIN_HISTORY,
-    JOIN_TOKENS,
-    NODE_AUTHORITY,
-    ONLY,
-    REGION_SERVERS,
-    RESTORED,
-)
+from nomadpy.state.schema import CLUSTER, JOIN_HISTORY, JOIN_TOKENS, NODE_AUTHORITY, ONLY, RESTORED
 from nomadpy.state.tables import (
     leases,
-    node_subnets,
     restored_locks,
     restored_tokens,
     restored_work,
     trust,
     unchecked_plugins,
 )
-from nomadpy.state.tables.csi import restored_tables as restored_attachments
 from nomadpy.state.tables.operator import migrated
 
 log = logs.get(__name__)
@@ -227,6 +217,8 @@ class StateMachine:
         restored = migrated(restored, snapshot.log_format(), now_ns)
         restored = restored_tokens.keep_tokens(before, restored)
         restored = restored_locks.keep_holders(before, restored)
+        for keep in before.schema.hooks.after_restore:
+            restored = keep(before, restored)
         restored = restored_work.keep_progress(before, restored, now_ns)
         self.store.replace(restored, type(command).__name__)
         return Applied(index=index)
@@ -253,13 +245,12 @@ def _restored_tables(before: Snapshot, restored: Snapshot) -> dict[str, Table[An
     certificates.
     """
     kept = {
-        spec.name: before.tables[spec.name]
-        for spec in (NODE_AUTHORITY, JOIN_TOKENS, JOIN_HISTORY, REGION_SERVERS)
+        spec.name: before.tables[spec.name] for spec in (NODE_AUTHORITY, JOIN_TOKENS, JOIN_HISTORY)
     }
-    kept |= node_subnets.restored_tables(before, restored)
     kept |= unchecked_plugins.restored_tables(before, restored)
     kept |= leases.restored_tables(before, restored)
-    kept |= restored_attachments(before, restored)
+    for kept_tables in before.schema.hooks.kept_tables:
+        kept |= kept_tables(before, restored)
     return {**_keep_log_format(before, restored), **kept, **trust.restored_tables(before, restored)}
 
 

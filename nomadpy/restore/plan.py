@@ -14,7 +14,10 @@ from nomadpy.backups import access_record, recovery_file
 from nomadpy.backups.access_record import Access, AccessRecord
 from nomadpy.backups.s3 import StoredBackup
 from nomadpy.config.addresses import split_host_port
+from nomadpy.feature_state.images import IMAGES
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.fsm import formats
 from nomadpy.jobspec.children import is_parent
 from nomadpy.models.access.root_key import RootKey
@@ -36,11 +39,9 @@ from nomadpy.server.storage.backup_policy import is_member_volume
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.stacks.deployed import volume_sources
 from nomadpy.stacks.jobs import stack_name
-from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.persistence import archive, persist
-from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.restored_work import interrupted_runs
 from nomadpy.state.tables.trust import trusted_cas
 
@@ -201,7 +202,7 @@ def _original(state: Snapshot, meta: archive.Meta) -> Original:
 def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
     """Yield everything that the restore reports on. What the snapshot itself contains is already done."""
     yield Part("state", "", "jobs, variables and tokens", time_ns=saved_ns, is_done=True)
-    for row in values(state.rows(schema.WEB_CERTIFICATES)):
+    for row in values(state.rows(WEB_CERTIFICATES)):
         if row.chain_pem:
             note = f"valid until {timestamp(row.not_after_ns)}"
             yield Part(
@@ -210,7 +211,7 @@ def parts_of(state: Snapshot, saved_ns: int) -> Iterator[Part]:
     jobs = rewrite.live_jobs(state)
     used = {(job.namespace, reference) for job in jobs for reference in images_of(job)}
     pinned = {(job.namespace, pin.reference) for job in jobs for _, pin in pins_of(job)}
-    for image in values(state.rows(schema.IMAGES)):
+    for image in values(state.rows(IMAGES)):
         is_saved_copy = image.backup_time and (image.namespace, image.origin) in pinned
         if is_saved_copy or (image.namespace, image.reference) in used:
             yield Part(

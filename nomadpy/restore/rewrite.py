@@ -9,6 +9,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.images import IMAGES
+from nomadpy.feature_state.kv import sessions
+from nomadpy.feature_state.kv.schema import SESSIONS
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS, NODE_SUBNETS
 from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.jobspec.dependencies import all_dependencies
 from nomadpy.jobspec.host_paths import why_not_data
@@ -26,7 +30,6 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.table import TableSpec, values
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.kv import sessions
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables import acl, evals, host_volumes, nodes
 from nomadpy.state.tables.cluster_settings import delete_grants
@@ -126,11 +129,11 @@ def _remove_hosts(tx: Transaction, state: Snapshot) -> None:
                 modify_time=tx.now_ns,
             )
             tx.put(schema.ALLOCS, alloc.id, lost)
-    for session in values(state.rows(schema.SESSIONS)):
+    for session in values(state.rows(SESSIONS)):
         sessions.invalidate(tx, (session.namespace, session.id))
     for node in state.nodes():
         nodes.deregister(tx, [node.id])
-    _clear(tx, schema.LEASES, schema.ALLOC_ENDPOINTS, schema.NODE_SUBNETS)
+    _clear(tx, schema.LEASES, ALLOC_ENDPOINTS, NODE_SUBNETS)
 
 
 def _reset_storage(tx: Transaction) -> None:
@@ -141,11 +144,11 @@ def _reset_storage(tx: Transaction) -> None:
             tx.put(
                 schema.HOST_VOLUMES, (volume.namespace, volume.id), replace(volume, operation=None)
             )
-    for image in list(values(tx.rows(schema.IMAGES))):
+    for image in list(values(tx.rows(IMAGES))):
         if image.complete:
             # An image may have been backed up after the snapshot, and nodes only look for those that have a time.
             tx.put(
-                schema.IMAGES,
+                IMAGES,
                 image.key,
                 replace(image, nodes=(), upload_node="", backup_time=image.backup_time or 1),
             )

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from nomadpy.daemon.setup.server_process import ServerProcess
+from nomadpy.feature_state.kv.schema import KV
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import formats
 from nomadpy.models.access.root_key import RootKey
@@ -39,7 +40,6 @@ from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.simulator import loop as virtual
 from nomadpy.simulator.disk import MemoryFiles
 from nomadpy.simulator.network import SimNetwork
-from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive
 
@@ -147,7 +147,7 @@ def _check_keys(state: Snapshot, keyring: Keyring) -> dict[str, Any]:
         "Nodes": sum(1 for _ in state.nodes()),
         "RootKeys": len(keys),
         "Variables": sum(1 for _ in state.variables()),
-        "KVEntries": len(state.rows(schema.KV)),
+        "KVEntries": len(state.rows(KV)),
         "CAExpiry": None if ca is None else _check_ca(ca),
     }
 

@@ -18,19 +18,10 @@ from nomadpy.models.scheduling.deployment_deadline import after_fetch
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.state import schema
-from nomadpy.state.catalog import upkeep as catalog_upkeep
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.kv import sessions
 from nomadpy.state.schema import JobKey
-from nomadpy.state.tables import (
-    alloc_endpoints,
-    child_queue,
-    framework_tasks,
-    runs,
-    services,
-    withholding,
-)
+from nomadpy.state.tables import child_queue, runs, services, withholding
 
 _BINS = {
     "pending": "starting",
@@ -51,10 +42,9 @@ def settle(tx: Transaction) -> None:
         return
     allocs = [c for c in changes if c.table == "allocs"]
     finished = services.follow(tx, changes)
-    catalog_upkeep.follow(tx, changes + withholding.follow(tx, changes, finished), finished)
-    alloc_endpoints.follow(tx)
-    framework_tasks.follow(tx, allocs)
-    sessions.follow(tx, changes)
+    with_withheld = changes + withholding.follow(tx, changes, finished)
+    for follow in tx.schema.hooks.followers:
+        follow(tx, with_withheld, finished)
     if allocs:
         _count_deployments(tx, allocs)
     touched = _set_statuses(tx, changes)

@@ -9,15 +9,11 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token
-from nomadpy.models.access.auth_method import AuthMethod, BindingRule
-from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.history import HistoryKey, Phase
-from nomadpy.models.autoscaling.pool_scaling import PoolScaling
-from nomadpy.models.autoscaling.recommendation import Recommendation, Target
 from nomadpy.models.autoscaling.scaling import ScalingEvent, ScalingPolicy
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import (
@@ -29,9 +25,7 @@ from nomadpy.models.csi.attachment import Attachment, AttachmentKey
 from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.models.frameworks.framework import (
     Framework,
-    FrameworkKey,
     FrameworkRole,
-    FrameworkTask,
 )
 from nomadpy.models.jobs.job import (
     Job,
@@ -123,15 +117,6 @@ class Reads:
     def jobs_by_parent(self, namespace: str, parent_id: str) -> list[Job]:
         """A job's dispatched and periodic children."""
         return select(self.rows(schema.JOBS), "parent", (namespace, parent_id))
-
-    def job_policies(self, prefix: str = "") -> Span[SentinelPolicy]:
-        """The admission policies, by name."""
-        return prefixed(self.rows(schema.JOB_POLICIES), prefix)
-
-    def recommendation_for(self, target: Target) -> Recommendation | None:
-        """The recommendation for one resource of a task."""
-        rows = select(self.rows(schema.RECOMMENDATIONS), "job", target[:2])
-        return next((row for row in rows if row.target == target), None)
 
     def system_jobs(self) -> list[Job]:
         """Jobs of the types system and sysbatch."""
@@ -339,10 +324,6 @@ class Reads:
     def node_pool(self, name: str) -> NodePool | None:
         """One node pool."""
         return self.rows(schema.NODE_POOLS).get(name)
-
-    def pool_scaling(self, name: str) -> PoolScaling:
-        """The progress of a pool's scaling; empty before its first request."""
-        return self.rows(schema.POOL_SCALING).get(name) or PoolScaling(pool=name)
 
     def node_pools(self) -> Span[NodePool]:
         """All node pools, the built-in ones included."""
@@ -616,26 +597,6 @@ class Reads:
         """Tokens that wait to be exchanged, or have expired."""
         return values(self.rows(schema.ONE_TIME_TOKENS))
 
-    def acl_auth_method(self, name: str) -> AuthMethod | None:
-        """One auth method."""
-        return self.rows(schema.ACL_AUTH_METHODS).get(name)
-
-    def acl_auth_methods(self) -> Span[AuthMethod]:
-        """All auth methods."""
-        return values(self.rows(schema.ACL_AUTH_METHODS))
-
-    def acl_binding_rule(self, rule_id: str) -> BindingRule | None:
-        """One binding rule."""
-        return self.rows(schema.ACL_BINDING_RULES).get(rule_id)
-
-    def acl_binding_rules(self) -> Span[BindingRule]:
-        """All binding rules, by id."""
-        return values(self.rows(schema.ACL_BINDING_RULES))
-
-    def acl_binding_rules_by_method(self, name: str) -> list[BindingRule]:
-        """An auth method's binding rules."""
-        return select(self.rows(schema.ACL_BINDING_RULES), "method", name)
-
     # -- frameworks -----------------------------------------------------------------------------
 
     def framework(self, namespace: str, framework_id: str) -> Framework | None:
@@ -659,22 +620,6 @@ class Reads:
         """The roles that have reservations."""
         return select(self.rows(schema.FRAMEWORK_ROLES), "reserves", True)
 
-    def framework_task(self, key: FrameworkKey, task_id: str) -> FrameworkTask | None:
-        """One task of a framework."""
-        return self.rows(schema.FRAMEWORK_TASKS).get((*key, task_id))
-
-    def framework_tasks(self, key: FrameworkKey) -> list[FrameworkTask]:
-        """The tasks of a framework."""
-        return select(self.rows(schema.FRAMEWORK_TASKS), "framework", key)
-
-    def unacknowledged_tasks(self, key: FrameworkKey) -> list[FrameworkTask]:
-        """A framework's tasks that have unacknowledged updates."""
-        return select(self.rows(schema.FRAMEWORK_TASKS), "unacknowledged", key)
-
-    def framework_tasks_of_alloc(self, alloc_id: str) -> list[FrameworkTask]:
-        """The active tasks that an allocation represents or runs."""
-        return select(self.rows(schema.FRAMEWORK_TASKS), "live_alloc", alloc_id)
-
     # -- the cluster ----------------------------------------------------------------------------
 
     def namespace(self, name: str) -> Namespace | None:
@@ -692,7 +637,7 @@ class Reads:
             (
                 self.rows(schema.ALLOCS).total(namespace),
                 self.rows(schema.VARIABLES).total(namespace),
-                self.rows(schema.KV).total(namespace),
+                *[usage_of(self, namespace) for usage_of in self.schema.hooks.quota_usage],
                 self.rows(schema.HOST_VOLUMES).total(namespace),
                 self.rows(schema.CSI_VOLUMES).total(namespace),
                 {usage.EXTERNAL_SERVICES: external},

@@ -12,8 +12,6 @@ import msgspec
 
 from nomadpy.jobspec.dependencies import all_dependencies
 from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token
-from nomadpy.models.access.auth_method import AuthMethod, BindingRule
-from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.access.variable import StoredVariable
@@ -22,37 +20,22 @@ from nomadpy.models.allocations.history import live_owner, place_in_history, pla
 from nomadpy.models.allocations.lease import Lease
 from nomadpy.models.allocations.template_inputs import deploys_inputs
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
-from nomadpy.models.autoscaling.pool_scaling import PoolScaling
-from nomadpy.models.autoscaling.recommendation import Recommendation, Target, Usage, sizing_policies
+from nomadpy.models.autoscaling.recommendation import sizing_policies
 from nomadpy.models.autoscaling.scaling import ScalingEvent
-from nomadpy.models.cluster.alerts import (
-    Alert,
-    AlertSilence,
-    Notice,
-    NoticeKey,
-    ScopedName,
-    StoredChannel,
-)
-from nomadpy.models.cluster.backups import BackupRecord, ItemKey
 from nomadpy.models.cluster.joining import JoinRecord, JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
-from nomadpy.models.cluster.regions import RegionServer, RowKey
 from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustState
-from nomadpy.models.consul.catalog import NameClaim, NodeEntry, Share, StoredDetails
-from nomadpy.models.consul.kv import StoredEntry, Tombstone, stored_bytes
-from nomadpy.models.consul.sessions import LockDelay, Session
+from nomadpy.models.consul.catalog import StoredDetails
 from nomadpy.models.csi.attachment import Attachment, AttachmentKey
 from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import StoredVolume
-from nomadpy.models.faults import FaultKey, StoredFault
 from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkKey,
     FrameworkRole,
-    FrameworkTask,
 )
-from nomadpy.models.images import Image, ImageKey, images_of
+from nomadpy.models.images import images_of
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.health import HealthNotification, HealthRecord, WebhookCounters
 from nomadpy.models.jobs.job import (
@@ -74,11 +57,7 @@ from nomadpy.models.jobs.run import (
 )
 from nomadpy.models.jobs.run_files import ReportedResult, RunBlob, job_account
 from nomadpy.models.jobs.service import ServiceRegistration
-from nomadpy.models.jobs.workers import Worker
-from nomadpy.models.network.certificates import CertificateKey, StoredCertificate
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE
-from nomadpy.models.network.overlay import ClusterNetwork, NodeSubnet
-from nomadpy.models.network.policy import AllocEndpoint, VirtualAddress
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim, size_of
 from nomadpy.models.nodes.node import (
     ALL_POOL,
@@ -89,7 +68,6 @@ from nomadpy.models.nodes.node import (
     NodePool,
     is_drained,
 )
-from nomadpy.models.nodes.volume_replica import VolumeReplica
 from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
@@ -113,11 +91,6 @@ VersionKey = tuple[str, str, int]
 VariableKey = tuple[str, str]
 """Namespace and path."""
 
-KVKey = tuple[str, str]
-"""Namespace and key."""
-
-SessionKey = tuple[str, str]
-"""Namespace and session ID."""
 
 VolumeKey = tuple[str, str]
 """Namespace and volume id."""
@@ -128,8 +101,6 @@ QueueKey = tuple[str, str, str]
 ServiceKey = tuple[str, str]
 """Namespace and registration id."""
 
-TaskKey = tuple[str, str, str]
-"""Namespace, framework id, task id."""
 
 SERVICES_FORMAT = 6
 """The first log format with service registrations."""
@@ -264,10 +235,6 @@ def _use_of_alloc(alloc: Allocation) -> tuple[str, Amounts]:
 
 def _use_of_variable(variable: StoredVariable) -> tuple[str, Amounts]:
     return variable.namespace, {usage.VARIABLES: len(variable.sealed.data)}
-
-
-def _use_of_kv_entry(entry: StoredEntry) -> tuple[str, Amounts]:
-    return entry.namespace, {usage.VARIABLES: stored_bytes(entry), usage.KV_KEYS: 1}
 
 
 def _use_of_volume(volume: HostVolume) -> tuple[str, Amounts]:
@@ -465,10 +432,6 @@ RUN_EARLY_DELETIONS: TableSpec[str, EarlyDeletion] = TableSpec(
     "run_early_deletions", key_type=str, row_type=EarlyDeletion
 )
 """By namespace."""
-WORKERS: TableSpec[str, Worker] = TableSpec(
-    "workers", key_type=str, row_type=Worker, indexes={"job": attrgetter("namespace", "job_id")}
-)
-"""By allocation ID. See tables/warm_runs.py."""
 NODES: TableSpec[str, Node] = TableSpec(
     "nodes",
     key_type=str,
@@ -487,43 +450,6 @@ NODES: TableSpec[str, Node] = TableSpec(
         "csi_node": lambda node: bool(node.csi_node_plugins) or None,
     },
 )
-CLUSTER_NETWORK: TableSpec[str, ClusterNetwork] = TableSpec(
-    "cluster_network", key_type=str, row_type=ClusterNetwork
-)
-NODE_SUBNETS: TableSpec[str, NodeSubnet] = TableSpec(
-    "node_subnets",
-    key_type=str,
-    row_type=NodeSubnet,
-    indexes={
-        "node": lambda row: None if row.state == "released" else row.node_id,
-        "state": attrgetter("state"),
-        "key": lambda row: (row.endpoint.public_key or None) if row.state == "active" else None,
-    },
-    orders={"changed": OrderSpec(place=attrgetter("modify_index", "subnet"), key=itemgetter(1))},
-)
-"""By subnet."""
-ALLOC_ENDPOINTS: TableSpec[str, AllocEndpoint] = TableSpec(
-    "alloc_endpoints",
-    key_type=str,
-    row_type=AllocEndpoint,
-    indexes={
-        "alloc": attrgetter("alloc_id"),
-        "node": attrgetter("node_id"),
-        "namespace": attrgetter("profile.namespace"),
-        "job": attrgetter("profile.namespace", "job_id"),
-        "isolate": lambda row: row.profile.isolate or None,
-        "has_allow_from": lambda row: bool(row.profile.allow_from) or None,
-        "serves": lambda row: bool(row.serves or row.standby) or None,
-    },
-)
-"""By address."""
-VIRTUAL_ADDRESSES: TableSpec[str, VirtualAddress] = TableSpec(
-    "virtual_addresses",
-    key_type=str,
-    row_type=VirtualAddress,
-    indexes={"name": attrgetter("namespace", "name"), "namespace": attrgetter("namespace")},
-)
-"""By address."""
 NODE_POOLS: TableSpec[str, NodePool] = TableSpec(
     "node_pools", key_type=str, row_type=NodePool, first_index=1
 )
@@ -618,44 +544,6 @@ VARIABLES: TableSpec[VariableKey, StoredVariable] = TableSpec(
     first_index=1,
     is_plain=True,
 )
-KV: TableSpec[KVKey, StoredEntry] = TableSpec(
-    "kv",
-    key_type=KVKey,
-    row_type=StoredEntry,
-    indexes={
-        "root_key": lambda entry: entry.sealed and entry.sealed.key_id,
-        "locked": lambda entry: entry.namespace if entry.session else None,
-        "session": lambda entry: (entry.namespace, entry.session) if entry.session else None,
-    },
-    sums=SumSpec(
-        kind=lambda entry: (entry.namespace, stored_bytes(entry)), amounts=_use_of_kv_entry
-    ),
-    is_plain=True,
-)
-KV_TOMBSTONES: TableSpec[KVKey, Tombstone] = TableSpec(
-    "kv_tombstones",
-    key_type=KVKey,
-    row_type=Tombstone,
-    indexes={"namespace": attrgetter("namespace")},
-    is_plain=True,
-)
-SESSIONS: TableSpec[SessionKey, Session] = TableSpec(
-    "sessions",
-    key_type=SessionKey,
-    row_type=Session,
-    indexes={
-        "namespace": attrgetter("namespace"),
-        "node": attrgetter("node_id"),
-        "catalog": lambda session: session.depends_on_catalog or None,
-        "catalog_node": lambda session: (
-            session.node.lower() if session.depends_on_catalog else None
-        ),
-        "on_server": lambda session: session.on_server or None,
-    },
-)
-LOCK_DELAYS: TableSpec[KVKey, LockDelay] = TableSpec(
-    "lock_delays", key_type=KVKey, row_type=LockDelay
-)
 HOST_VOLUMES: TableSpec[VolumeKey, HostVolume] = TableSpec(
     "host_volumes",
     key_type=VolumeKey,
@@ -667,13 +555,6 @@ HOST_VOLUMES: TableSpec[VolumeKey, HostVolume] = TableSpec(
     ),
     first_index=1,
 )
-VOLUME_REPLICAS: TableSpec[tuple[str, str], VolumeReplica] = TableSpec(
-    "volume_replicas",
-    key_type=tuple[str, str],
-    row_type=VolumeReplica,
-    indexes={"volume": lambda row: row.volume_id, "node": lambda row: row.node_id},
-)
-"""By volume ID and node ID."""
 VOLUME_CLAIMS: TableSpec[str, TaskGroupHostVolumeClaim] = TableSpec(
     "task_group_host_volume_claims",
     key_type=str,
@@ -727,21 +608,6 @@ SERVICE_DETAILS: TableSpec[ServiceKey, StoredDetails] = TableSpec(
         "tenant_node": lambda row: (row.namespace, row.node.lower()) if row.node else None,
     },
 )
-CATALOG_NODES: TableSpec[tuple[str, str], NodeEntry] = TableSpec(
-    "catalog_nodes",
-    key_type=tuple[str, str],
-    row_type=NodeEntry,
-    indexes={"namespace": lambda row: row.namespace, "name": lambda row: row.name.lower()},
-)
-"""By namespace and lowercase node name."""
-NAME_CLAIMS: TableSpec[tuple[str, str], NameClaim] = TableSpec(
-    "name_claims",
-    key_type=tuple[str, str],
-    row_type=NameClaim,
-    indexes={"namespace": lambda row: row.namespace, "name": lambda row: row.name},
-)
-"""By namespace and lowercase service name."""
-SHARES: TableSpec[str, Share] = TableSpec("shares", key_type=str, row_type=Share)
 ACL_POLICIES: TableSpec[str, Policy] = TableSpec(
     "acl_policies",
     key_type=str,
@@ -778,80 +644,14 @@ ONE_TIME_TOKENS: TableSpec[str, OneTimeToken] = TableSpec(
     row_type=OneTimeToken,
     indexes={"accessor": lambda token: token.accessor_id},
 )
-ACL_AUTH_METHODS: TableSpec[str, AuthMethod] = TableSpec(
-    "acl_auth_methods", key_type=str, row_type=AuthMethod, first_index=1
-)
-ACL_BINDING_RULES: TableSpec[str, BindingRule] = TableSpec(
-    "acl_binding_rules",
-    key_type=str,
-    row_type=BindingRule,
-    indexes={"method": lambda rule: rule.auth_method},
-    first_index=1,
-)
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
-)
-ALERTS: TableSpec[str, Alert] = TableSpec(
-    "alerts",
-    key_type=str,
-    row_type=Alert,
-    indexes={
-        "failing_requests": lambda row: row.namespace if row.kind == "ingress-errors" else None,
-        "broken_tunnel": lambda row: (
-            (row.kind == "tunnel-broken" and row.severity == "critical" and not row.clear_time)
-            or None
-        ),
-    },
-)
-ALERT_CHANNELS: TableSpec[ScopedName, StoredChannel] = TableSpec(
-    "alert_channels",
-    key_type=ScopedName,
-    row_type=StoredChannel,
-    indexes={"namespace": lambda row: row.namespace, "root_key": lambda row: row.sealed.key_id},
-)
-ALERT_NOTICES: TableSpec[NoticeKey, Notice] = TableSpec(
-    "alert_notices",
-    key_type=NoticeKey,
-    row_type=Notice,
-    indexes={"channel": lambda row: row.channel},
-)
-ALERT_SILENCES: TableSpec[ScopedName, AlertSilence] = TableSpec(
-    "alert_silences",
-    key_type=ScopedName,
-    row_type=AlertSilence,
-    indexes={"namespace": lambda row: row.namespace},
-)
-SERVICE_FAULTS: TableSpec[FaultKey, StoredFault] = TableSpec(
-    "service_faults",
-    key_type=FaultKey,
-    row_type=StoredFault,
-    indexes={
-        "namespace": lambda row: row.status.namespace,
-        "active": lambda row: not row.status.ended or None,
-    },
-)
-BACKUP_RECORDS: TableSpec[ItemKey, BackupRecord] = TableSpec(
-    "backup_records", key_type=ItemKey, row_type=BackupRecord
 )
 CLUSTER_SETTINGS: TableSpec[str, StoredSetting] = TableSpec(
     "cluster_settings",
     key_type=str,
     row_type=StoredSetting,
     indexes={"root_key": lambda row: row.sealed and row.sealed.key_id},
-)
-WEB_CERTIFICATES: TableSpec[CertificateKey, StoredCertificate] = TableSpec(
-    "web_certificates",
-    key_type=CertificateKey,
-    row_type=StoredCertificate,
-    indexes={
-        "namespace": attrgetter("namespace"),
-        "uploaded": lambda row: row.namespace if row.kind == "uploaded" else None,
-        "failing": lambda row: row.namespace if row.error and row.jobs else None,
-        "root_key": lambda row: row.sealed and row.sealed.key_id,
-    },
-)
-IMAGES: TableSpec[ImageKey, Image] = TableSpec(
-    "images", key_type=ImageKey, row_type=Image, indexes={"namespace": attrgetter("namespace")}
 )
 RUN_BLOBS: TableSpec[tuple[str, str], RunBlob] = TableSpec(
     "run_blobs",
@@ -895,37 +695,6 @@ FRAMEWORK_ROLES: TableSpec[str, FrameworkRole] = TableSpec(
     row_type=FrameworkRole,
     indexes={"reserves": lambda role: bool(role.reservations) or None},
     first_index=1,
-)
-FRAMEWORK_TASKS: TableSpec[TaskKey, FrameworkTask] = TableSpec(
-    "framework_tasks",
-    key_type=TaskKey,
-    row_type=FrameworkTask,
-    indexes={
-        "framework": lambda task: task.framework,
-        "live_alloc": lambda task: None if task.ended else task.status.alloc_id,
-        "unacknowledged": lambda task: task.framework if task.unacknowledged else None,
-    },
-)
-JOB_POLICIES: TableSpec[str, SentinelPolicy] = TableSpec(
-    "job_policies", key_type=str, row_type=SentinelPolicy, first_index=1
-)
-REGION_SERVERS: TableSpec[str, list[RegionServer]] = TableSpec(
-    "region_servers", key_type=str, row_type=list[RegionServer]
-)
-COPIES: TableSpec[RowKey, str] = TableSpec("copies", key_type=RowKey, row_type=str)
-"""The rows that came from the authoritative region, each with the id of that cluster."""
-RECOMMENDATIONS: TableSpec[str, Recommendation] = TableSpec(
-    "recommendations",
-    key_type=str,
-    row_type=Recommendation,
-    indexes={"job": lambda row: (row.namespace, row.job_id)},
-    first_index=1,
-)
-TASK_USAGE: TableSpec[Target, Usage] = TableSpec(
-    "task_usage", key_type=Target, row_type=Usage, indexes={"job": lambda row: row.target[:2]}
-)
-POOL_SCALING: TableSpec[str, PoolScaling] = TableSpec(
-    "pool_scaling", key_type=str, row_type=PoolScaling, first_index=1
 )
 
 SCHEDULING_INPUTS = frozenset(

@@ -1,10 +1,12 @@
 """Auth methods and binding rules in the state."""
 
-from nomadpy.fsm.commands import (
+from nomadpy.feature_state.auth_methods import (
     ACLAuthMethodDelete,
     ACLAuthMethodUpsert,
     ACLBindingRuleDelete,
     ACLBindingRuleUpsert,
+    acl_auth_method,
+    acl_binding_rules_by_method,
 )
 from nomadpy.models.access.auth_method import (
     AssertionKey,
@@ -19,9 +21,9 @@ from tests.support.fsm.fsm_samples import Machine
 def test_update_keeps_create_time_and_sets_modify_time() -> None:
     m = Machine()
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci", type="JWT")]))
-    first = m.state.acl_auth_method("ci")
+    first = acl_auth_method(m.state, "ci")
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci", type="OIDC")]))
-    second = m.state.acl_auth_method("ci")
+    second = acl_auth_method(m.state, "ci")
     assert first is not None
     assert second is not None
     assert (second.type, second.create_index) == ("OIDC", first.create_index)
@@ -49,9 +51,9 @@ def test_a_rule_needs_its_method_and_outlives_it() -> None:
     m.run(ACLAuthMethodUpsert(methods=[AuthMethod(name="ci")]))
     m.run(ACLBindingRuleUpsert(rules=[rule]))
     m.run(ACLAuthMethodDelete(names=["ci"]))
-    assert [rule.id for rule in m.state.acl_binding_rules_by_method("ci")] == ["b1"]
+    assert [rule.id for rule in acl_binding_rules_by_method(m.state, "ci")] == ["b1"]
     m.run(ACLBindingRuleDelete(ids=["b1"]))
-    assert not m.state.acl_binding_rules_by_method("ci")
+    assert not acl_binding_rules_by_method(m.state, "ci")
 
 
 def test_deleting_a_missing_object_fails() -> None:

@@ -5,6 +5,7 @@ import hashlib
 import msgspec
 import pytest
 
+from nomadpy.feature_state.images import ImageDelete
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands, dedup, formats
 from nomadpy.fsm.apply import StateMachine
@@ -36,7 +37,7 @@ def test_command_belongs_to_the_format_that_introduced_its_tag() -> None:
     assert formats.format_of(commands.HostVolumeUpsert) == 3
     assert formats.format_of(commands.PackedPlans) == 3
     assert formats.format_of_tag(43) == 5
-    assert formats.format_of(commands.ImageDelete) == 10
+    assert formats.format_of(ImageDelete) == 10
     assert formats.format_of_tag(110) == 11
     assert formats.format_of_tag(118) == 11
     assert formats.format_of_tag(119) == 12

@@ -5,7 +5,9 @@ import zlib
 
 import pytest
 
+from nomadpy.feature_state.alerts import RunNoticesSent
 from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.run_blobs import RunBlobsStore
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import encode_entry
@@ -76,9 +78,7 @@ class Trial:
         self.proposals = []
         blobs = [Blob(digest=digest, size=1) for digest in DIGESTS]
         self.m.run(
-            commands.RunBlobsStore(
-                namespace="default", blobs=blobs, nodes=[NODE_ID], limit_bytes=1000
-            )
+            RunBlobsStore(namespace="default", blobs=blobs, nodes=[NODE_ID], limit_bytes=1000)
         )
 
     def with_key(self, key, name):
@@ -142,7 +142,7 @@ class Trial:
     def send_notices(self):
         unsent = list(self.m.state.rows(schema.RUN_NOTICES).keys())
         assert all(self.m.state.rows(schema.RUNS).get(run_id) for run_id in unsent)
-        self.m.run(commands.RunNoticesSent(channel=("default", "app"), delivered=unsent[::2]))
+        self.m.run(RunNoticesSent(channel=("default", "app"), delivered=unsent[::2]))
 
     def plan(self):
         self.proposals += upkeep(self.m.state)
@@ -276,7 +276,7 @@ def test_segments_and_entries_stay_within_their_limits():
 def test_the_last_result_of_a_job_with_workers_stays_a_row():
     m = machine()
     record(m, NOTIFYING, ["last"])
-    m.run(commands.RunNoticesSent(channel=("default", "app"), delivered=["last"]))
+    m.run(RunNoticesSent(channel=("default", "app"), delivered=["last"]))
     record(m, WORK, numbered(5), "x" * 40_000)
     apply_all(m, upkeep(m.state))
     assert list(m.state.rows(schema.RUNS).keys()) == ["last", "run-4"]

@@ -1,6 +1,7 @@
 """The record of which nodes keep a run's files."""
 
-from nomadpy.fsm.commands import ClusterMetadataSet, RunBlobsMove, RunBlobsStore
+from nomadpy.feature_state.run_blobs import RunBlobsMove, RunBlobsStore
+from nomadpy.fsm.commands import ClusterMetadataSet
 from nomadpy.models.images import Blob
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import RUN_BLOBS

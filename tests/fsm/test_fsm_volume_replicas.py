@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import VolumeReplicasWrite
+from nomadpy.feature_state.volume_operations.commands import VolumeReplicasWrite
+from nomadpy.feature_state.volume_operations.volume_replicas import replica_on
 from nomadpy.models.nodes.volume_replica import VolumeReplica
 from nomadpy.runtime.errors import ConflictError
-from nomadpy.state.tables.volume_replicas import replica_on
 from tests.fsm.test_fsm_host_volumes import with_volume
 
 

@@ -6,9 +6,9 @@ import pytest
 import yaml
 
 from nomadpy.agent.proxy.table import Table, listeners
+from nomadpy.feature_state.network.proxied_services import table_of
 from nomadpy.importers.export.registry import export
 from nomadpy.models.network.service_tags import IPV6_PORTS_KEY
-from nomadpy.state.tables import proxies
 from tests.support.import_samples import imported
 from tests.support.server.network_world import two_clients
 
@@ -37,7 +37,7 @@ async def test_a_port_is_open_where_docker_opens_it(ports, expected):
     result = project(ports)
     async with two_clients() as (world, *_):
         await world.register(result.stack.jobs[0].job)
-        table = Table(services=proxies.table_of(world.state))
+        table = Table(services=table_of(world.state))
     assert {(listener.address, listener.port) for listener in listeners(table)} == expected
     assert not [row for row in result.report if "also open" in row.reason]
 

@@ -8,13 +8,13 @@ from nomadpy.agent.proxy.controller import local_allocations
 from nomadpy.agent.proxy.table import port_here
 from nomadpy.agent.services.addresses import Place
 from nomadpy.agent.services.check_rules import spec_of
+from nomadpy.feature_state.network.proxied_services import table_of
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.resources import NetworkResource, Port
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.scheduler.reconcile.updates import needs_replacement
 from nomadpy.server.workloads.job_admission.connect import check_datacenters
-from nomadpy.state.tables.proxies import table_of
 from tests.compare.differences import recording
 from tests.compare.interpolation_cases import LEVELS, cases
 from tests.fields.jobs import messages

@@ -14,6 +14,7 @@ from nomadpy.backups import recovery_file
 from nomadpy.backups.encryption import BackupKeys
 from nomadpy.backups.keys import first_keys, next_keys
 from nomadpy.backups.s3 import backup_name
+from nomadpy.feature_state.network.schema import CLUSTER_NETWORK
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.backups import RecoveryFile, Storage
@@ -42,7 +43,7 @@ def bucket_with(snapshots, file_keys):
     with store.transaction(1) as tx:
         ca = RootKey(key_id="ca", ca_certificate_pem=create_ca(now_ns=time.time_ns())[0])
         tx.put(schema.NODE_AUTHORITY, schema.ONLY, ca)
-        tx.put(schema.CLUSTER_NETWORK, schema.ONLY, ClusterNetwork(allow_unencrypted=True))
+        tx.put(CLUSTER_NETWORK, schema.ONLY, ClusterNetwork(allow_unencrypted=True))
     with s3_server() as s3:
         bucket = s3.new_bucket()
         for second, keys, length in snapshots:

@@ -7,11 +7,12 @@ import random
 
 import pytest
 
+from nomadpy.feature_state.catalog.external import find_check
+from nomadpy.feature_state.catalog.schema import NAME_CLAIMS
 from nomadpy.models.calls import CatalogWrite
 from nomadpy.rpc.methods import catalog
 from nomadpy.runtime.errors import NomadError
 from nomadpy.state import schema
-from nomadpy.state.catalog.external import find_check
 from nomadpy.state.engine.table import values
 from tests.simulation.test_variable_locks import inject_faults
 from tests.support.server.catalog_world import client
@@ -95,7 +96,7 @@ async def test_a_ttl_check_never_expires_early_and_always_expires(seed: int) -> 
         state = world.state
         stored = list(values(state.rows(schema.SERVICE_DETAILS)))
         assert [service.id for service in stored] == [row.id for row in state.services()]
-        assert bool(stored) == (("default", "app") in list(state.rows(schema.NAME_CLAIMS).keys()))
+        assert bool(stored) == (("default", "app") in list(state.rows(NAME_CLAIMS).keys()))
         for service in stored:
             result = find_check(state, "default", "n0", f"service:{service.service_id}")
             assert result is not None

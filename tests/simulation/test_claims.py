@@ -2,10 +2,11 @@
 
 import pytest
 
+from nomadpy.feature_state.network import node_subnets, virtual_addresses
+from nomadpy.feature_state.network.schema import VIRTUAL_ADDRESSES
 from nomadpy.models.network.policy import VirtualAddress
 from nomadpy.simulator.scenario import run_seed
-from nomadpy.state.schema import VIRTUAL_ADDRESSES
-from nomadpy.state.tables import node_subnets, port_claims, proxies, virtual_addresses
+from nomadpy.state.tables import port_claims, proxies
 from tests.support import selection
 
 

@@ -6,6 +6,7 @@ import contextlib
 import pytest
 
 from nomadpy.agent.dependencies.base import Dependency, Reading
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models.calls import JobWrite
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.workloads.health.assess import record_of
@@ -14,7 +15,6 @@ from nomadpy.simulator.cluster import SimCluster
 from nomadpy.simulator.real_agents.host import RealClient
 from nomadpy.simulator.real_agents.scripted_tasks import ScriptedDriver
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 from tests.support.server.server_world import job
 from tests.support.waiting import until
 

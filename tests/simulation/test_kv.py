@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
+from nomadpy.feature_state.kv import operations
 from nomadpy.server.integrations.kv import session_timers
 from nomadpy.simulator.scenario import run_seed
-from nomadpy.state.kv import operations
 from nomadpy.state.tables import restored_locks
 from tests.support import selection
 

@@ -6,7 +6,13 @@ from typing import Any
 
 import pytest
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.auth_methods import (
+    ACLAuthMethodUpsert,
+    ACLBindingRuleUpsert,
+    acl_auth_method,
+    acl_binding_rule,
+)
+from nomadpy.feature_state.job_policies import JobPolicyUpsert, policies_by_prefix
 from nomadpy.models.access.acl import Policy, Role, RolePolicy
 from nomadpy.models.access.acl_requests import ACLToken, BootstrapRequest
 from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule
@@ -203,9 +209,9 @@ async def test_login_token_locality_follows_the_auth_method() -> None:
 async def test_every_kind_replicates_once_and_quota_limits_are_per_region() -> None:
     async with federation(3, replicate=True) as (east, west, north):
         for command in (
-            commands.ACLAuthMethodUpsert(methods=[AuthMethod(name="sso")]),
-            commands.ACLBindingRuleUpsert(rules=[BindingRule(id="b", auth_method="sso")]),
-            commands.JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")),
+            ACLAuthMethodUpsert(methods=[AuthMethod(name="sso")]),
+            ACLBindingRuleUpsert(rules=[BindingRule(id="b", auth_method="sso")]),
+            JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")),
         ):
             await east.server.core.propose(command)
         limits = [
@@ -217,9 +223,9 @@ async def test_every_kind_replicates_once_and_quota_limits_are_per_region() -> N
         await asyncio.sleep(2)
         state = north.state
         assert all(
-            [state.acl_auth_method("sso"), state.acl_binding_rule("b"), state.node_pool("gpu")]
+            [acl_auth_method(state, "sso"), acl_binding_rule(state, "b"), state.node_pool("gpu")]
         )
-        assert [policy.name for policy in state.job_policies()] == ["all"]
+        assert [policy.name for policy in policies_by_prefix(state)] == ["all"]
         assert [resources(r.state.quota("q")).cpu or 0 for r in (east, west, north)] == [
             100,
             200,

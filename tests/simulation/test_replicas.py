@@ -5,6 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models import calls
 from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.calls.diagnostics import NodeFaultNotice
@@ -21,7 +22,6 @@ from nomadpy.simulator.invariants import ViolationError
 from nomadpy.simulator.real_agents.faults import AgentFaults
 from nomadpy.simulator.replicas.scenario import FAILOVER, ReplicatedDatabase, run_replica_seed
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 from tests.support import selection
 from tests.support.server.alert_world import silence
 

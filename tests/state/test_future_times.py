@@ -4,7 +4,10 @@ import msgspec
 import pytest
 from msgspec import inspect
 
+from nomadpy.feature_state.alerts import ALERT_SILENCES
+from nomadpy.feature_state.node_pool_scaling.state import POOL_SCALING
 from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.service_faults import SERVICE_FAULTS
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
 from nomadpy.fsm.codec import EntryCodec
@@ -65,14 +68,14 @@ def test_a_rule_changes_only_a_row_from_the_future_and_only_once(table):
     ("table", "path"),
     [
         (schema.ACL_TOKENS, "expires_ns"),
-        (schema.ALERT_SILENCES, "end_time"),
+        (ALERT_SILENCES, "end_time"),
         (schema.DEPLOYMENTS, "task_groups.0.require_progress_by"),
         (schema.EVALS, "wait_until"),
         (schema.NODES, "drain_strategy.force_deadline"),
-        (schema.POOL_SCALING, "add_after"),
-        (schema.POOL_SCALING, "removal.until"),
+        (POOL_SCALING, "add_after"),
+        (POOL_SCALING, "removal.until"),
         (schema.ROOT_KEYS, "publish_time"),
-        (schema.SERVICE_FAULTS, "status.end_time"),
+        (SERVICE_FAULTS, "status.end_time"),
     ],
 )
 def test_a_deadline_keeps_its_length(table, path):

@@ -3,6 +3,9 @@
 import collections
 from collections.abc import Iterable
 
+from nomadpy.feature_state.alerts import ALERTS
+from nomadpy.feature_state.volume_operations.volume_replicas import usable_replica
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -12,8 +15,6 @@ from nomadpy.runtime.metrics import Registry
 from nomadpy.server.storage.volume_operations.schedule import is_scheduled
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
-from nomadpy.state.tables.volume_replicas import usable_replica
 
 _NODE_STATES = ("initializing", "ready", "suspect", "drained", "disconnected", "down")
 

@@ -13,25 +13,15 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands.access import *
-from nomadpy.fsm.commands.alerts import *
 from nomadpy.fsm.commands.base import Command as Command
-from nomadpy.fsm.commands.catalog import *
 from nomadpy.fsm.commands.cluster import *
-from nomadpy.fsm.commands.csi import *
-from nomadpy.fsm.commands.frameworks import *
 from nomadpy.fsm.commands.health import *
-from nomadpy.fsm.commands.images import *
 from nomadpy.fsm.commands.jobs import *
-from nomadpy.fsm.commands.kv import *
 from nomadpy.fsm.commands.nodes import *
-from nomadpy.fsm.commands.overlay import *
-from nomadpy.fsm.commands.run_files import *
 from nomadpy.fsm.commands.runs import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
-from nomadpy.fsm.commands.volume_operations import *
-from nomadpy.fsm.commands.web_certificates import *
 
 
 class Entry[C: Command = Command](msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

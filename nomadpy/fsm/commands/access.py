@@ -2,8 +2,6 @@
 
 from nomadpy.fsm.commands.base import Command
 from nomadpy.models.access.acl import OneTimeToken, Policy, Role, Token
-from nomadpy.models.access.auth_method import AuthMethod, BindingRule
-from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.quotas.quota import QuotaSpec
 
@@ -64,30 +62,6 @@ class OneTimeTokenDelete(Command, frozen=True, kw_only=True, omit_defaults=True,
     secret_id: str = ""
 
 
-class ACLAuthMethodUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=52):
-    """Create or update auth methods. At most one can be the default."""
-
-    methods: list[AuthMethod]
-
-
-class ACLAuthMethodDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=53):
-    """Atomically delete auth methods by name. Their binding rules are kept."""
-
-    names: list[str]
-
-
-class ACLBindingRuleUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=54):
-    """Create or update binding rules. Their auth method must exist."""
-
-    rules: list[BindingRule]
-
-
-class ACLBindingRuleDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=55):
-    """Atomically delete binding rules by ID."""
-
-    ids: list[str]
-
-
 class NamespaceUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=56):
     """Create or update namespaces."""
 
@@ -111,15 +85,3 @@ class QuotaDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=59
     """Atomically delete quotas that no namespace uses."""
 
     names: list[str]
-
-
-class JobPolicyUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=75):
-    """Create or update an admission policy."""
-
-    policy: SentinelPolicy
-
-
-class JobPolicyDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=76):
-    """Delete an admission policy."""
-
-    name: str

@@ -1,11 +1,8 @@
 """Commands for the cluster as a whole: settings, regions, restores and the log format."""
 
 from nomadpy.fsm.commands.base import Command
-from nomadpy.models.cluster.backups import BackupRecord, ItemKey
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
-from nomadpy.models.cluster.regions import RegionServer, RowKey, SharedRows
 from nomadpy.models.cluster.settings import StoredSetting
-from nomadpy.models.faults import StoredFault
 
 
 class SchedulerConfigSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=20):
@@ -66,39 +63,12 @@ class LogFormatSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=3
     version: int
 
 
-class RegionServersSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=77):
-    """Replace the servers of another region."""
-
-    region: str
-    servers: list[RegionServer]
-
-
-class Replicate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=78):
-    """Update the replicated copies of the authoritative region's rows. `source` is its cluster ID."""
-
-    source: str
-    rows: SharedRows = SharedRows()
-    dropped: list[RowKey] = []
-
-
 class ClusterSettingsWrite(Command, frozen=True, kw_only=True, omit_defaults=True, tag=112):
     """Delete and store cluster-wide settings, unless they have changed since the index `cas`."""
 
     rows: list[StoredSetting] = []
     deleted: list[str] = []
     cas: int = 0
-
-
-class BackupRecordsUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=122):
-    """Store the results of backups and test restores. None deletes a record."""
-
-    changes: list[tuple[ItemKey, BackupRecord | None]]
-
-
-class ServiceFaultSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=123):
-    """Add or update a fault on a service. Adding one deletes the namespace's old faults."""
-
-    row: StoredFault
 
 
 class ClockRewind(Command, frozen=True, kw_only=True, omit_defaults=True, tag=128):

@@ -1,7 +1,6 @@
-"""Commands for jobs, their deployments and their resource recommendations."""
+"""Commands for jobs and their deployments."""
 
 from nomadpy.fsm.commands.base import Command
-from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.jobs.job import Job, JobSubmission
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -116,21 +115,3 @@ class PeriodicSkip(Command, frozen=True, kw_only=True, omit_defaults=True, tag=6
     namespace: str
     job_id: str
     launch_ns: int
-
-
-class RecommendationUpsert(Command, frozen=True, kw_only=True, omit_defaults=True, tag=79):
-    """Create or update the recommendation for one resource of a task."""
-
-    recommendation: Recommendation
-
-
-class RecommendationDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=80):
-    """Dismiss recommendations."""
-
-    ids: list[str]
-
-
-class UsageRecord(Command, frozen=True, kw_only=True, omit_defaults=True, tag=81):
-    """Store the leader's task usage measurements."""
-
-    usages: list[Usage]

@@ -1,7 +1,6 @@
 """Commands for nodes, node pools, host volumes and services."""
 
 from nomadpy.fsm.commands.base import Command
-from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent, NodePool
@@ -100,15 +99,6 @@ class ServiceDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=
 
     namespace: str
     id: str
-
-
-class PoolScalingSet(Command, frozen=True, kw_only=True, omit_defaults=True, tag=82):
-    """Record a step in a pool's scaling, with its node change. `node_indexes` are the modify indexes that it depends on."""
-
-    scaling: PoolScaling
-    node_indexes: dict[str, int] = {}
-    drain: NodeDrain | None = None
-    purge: str = ""
 
 
 class NodeSuspicion(Command, frozen=True, kw_only=True, omit_defaults=True, tag=113):

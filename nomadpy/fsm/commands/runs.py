@@ -2,9 +2,7 @@
 
 from nomadpy.fsm.commands.base import Command
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import RunRequest, WarmRun
-from nomadpy.models.jobs.run_files import RunFile
-from nomadpy.models.jobs.workers import WorkerUpdate
+from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
@@ -34,15 +32,6 @@ class RunsDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=132
     clock_ns: int = 0
 
 
-class RunNoticesSent(Command, frozen=True, kw_only=True, omit_defaults=True, tag=133):
-    """Record which results a channel accepted. The one that `failed` with `error` moves to the end of the queue."""
-
-    channel: tuple[str, str]
-    delivered: list[str] = []
-    failed: str = ""
-    error: str = ""
-
-
 class RunsCancel(Command, frozen=True, kw_only=True, omit_defaults=True, tag=142):
     """Stop the runs that have not finished. Value: their number.
 
@@ -54,39 +43,6 @@ class RunsCancel(Command, frozen=True, kw_only=True, omit_defaults=True, tag=142
     evaluations: dict[str, Evaluation] = {}
     only_queued: bool = False
     missed_start: bool = False
-
-
-class WarmRunStart(Command, frozen=True, kw_only=True, omit_defaults=True, tag=143):
-    """Queue a run for its job's workers. Value: the ID of the run that has the idempotency key."""
-
-    run_id: str
-    job: tuple[str, str]
-    group: str
-    priority: int
-    warm: WarmRun
-    request: RunRequest
-    inputs: tuple[RunFile, ...] = ()
-    retry_of: str = ""
-    idempotency_key: str = ""
-    fingerprint: str = ""
-    size: int = 0
-
-
-class WorkersReport(Command, frozen=True, kw_only=True, omit_defaults=True, tag=144):
-    """Record what a node reports about its workers, and give the free ones their next runs."""
-
-    node_id: str
-    updates: list[WorkerUpdate]
-
-
-class WarmQueueAdvance(Command, frozen=True, kw_only=True, omit_defaults=True, tag=145):
-    """Take back the runs of a job's lost workers, and assign what can start.
-
-    resumed: by run ID, the execution whose retry delay is over.
-    """
-
-    job: tuple[str, str]
-    resumed: dict[str, int] = {}
 
 
 class RunsArchive(Command, frozen=True, kw_only=True, omit_defaults=True, tag=146):

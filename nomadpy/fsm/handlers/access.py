@@ -1,8 +1,8 @@
-"""Apply commands for ACLs, namespaces, quotas and admission policies."""
+"""Apply commands for ACLs, namespaces and quotas."""
 
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import acl, auth_methods, job_policies, namespaces, quotas
+from nomadpy.state.tables import acl, namespaces, quotas
 
 
 def apply_acl_bootstrap(tx: Transaction, c: commands.ACLBootstrap) -> None:
@@ -41,22 +41,6 @@ def apply_one_time_token_delete(tx: Transaction, c: commands.OneTimeTokenDelete)
     return acl.exchange_one_time_token(tx, c.secret_id)
 
 
-def apply_acl_auth_method_upsert(tx: Transaction, c: commands.ACLAuthMethodUpsert) -> None:
-    auth_methods.upsert_methods(tx, c.methods)
-
-
-def apply_acl_auth_method_delete(tx: Transaction, c: commands.ACLAuthMethodDelete) -> None:
-    auth_methods.delete_methods(tx, c.names)
-
-
-def apply_acl_binding_rule_upsert(tx: Transaction, c: commands.ACLBindingRuleUpsert) -> None:
-    auth_methods.upsert_rules(tx, c.rules)
-
-
-def apply_acl_binding_rule_delete(tx: Transaction, c: commands.ACLBindingRuleDelete) -> None:
-    auth_methods.delete_rules(tx, c.ids)
-
-
 def apply_namespace_upsert(tx: Transaction, c: commands.NamespaceUpsert) -> None:
     namespaces.upsert(tx, c.namespaces)
 
@@ -71,11 +55,3 @@ def apply_quota_upsert(tx: Transaction, c: commands.QuotaUpsert) -> None:
 
 def apply_quota_delete(tx: Transaction, c: commands.QuotaDelete) -> None:
     quotas.delete(tx, c.names)
-
-
-def apply_job_policy_upsert(tx: Transaction, c: commands.JobPolicyUpsert) -> None:
-    job_policies.upsert(tx, c.policy)
-
-
-def apply_job_policy_delete(tx: Transaction, c: commands.JobPolicyDelete) -> None:
-    job_policies.delete(tx, c.name)

@@ -2,16 +2,7 @@
 
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.schema import BACKUP_RECORDS
-from nomadpy.state.tables import (
-    alerts,
-    future_times,
-    joining,
-    operator,
-    regions,
-    service_faults,
-    trust,
-)
+from nomadpy.state.tables import future_times, joining, operator, trust
 
 
 def apply_scheduler_config_set(tx: Transaction, c: commands.SchedulerConfigSet) -> object:
@@ -84,47 +75,3 @@ def apply_ca_rotation_step(tx: Transaction, c: commands.CARotationStep) -> None:
 
 def apply_noop(_tx: Transaction, _: commands.Noop) -> None:
     """Do nothing."""
-
-
-def apply_region_servers_set(tx: Transaction, c: commands.RegionServersSet) -> None:
-    regions.set_servers(tx, c.region, c.servers)
-
-
-def apply_replicate(tx: Transaction, c: commands.Replicate) -> None:
-    regions.drop_copies(tx, c.source, c.dropped)
-    regions.put_copies(tx, c.source, c.rows)
-
-
-def apply_alerts_update(tx: Transaction, c: commands.AlertsUpdate) -> None:
-    alerts.update(tx, c.changes)
-
-
-def apply_alert_notices_update(tx: Transaction, c: commands.AlertNoticesUpdate) -> None:
-    alerts.update_notices(tx, c.changes)
-
-
-def apply_alert_delivery(tx: Transaction, c: commands.AlertDelivery) -> None:
-    alerts.record_delivery(tx, c.channel, c.revisions, c.error)
-
-
-def apply_alert_channel_set(tx: Transaction, c: commands.AlertChannelSet) -> None:
-    if c.channel is None:
-        alerts.delete_channel(tx, c.key)
-    else:
-        alerts.set_channel(tx, c.channel, c.replaces)
-
-
-def apply_alert_silence_set(tx: Transaction, c: commands.AlertSilenceSet) -> None:
-    alerts.set_silence(tx, c.key, c.silence)
-
-
-def apply_service_fault_set(tx: Transaction, c: commands.ServiceFaultSet) -> None:
-    service_faults.store(tx, c.row)
-
-
-def apply_backup_records_update(tx: Transaction, c: commands.BackupRecordsUpdate) -> None:
-    for key, record in c.changes:
-        if record is None:
-            tx.delete(BACKUP_RECORDS, key)
-        else:
-            tx.put(BACKUP_RECORDS, key, record)

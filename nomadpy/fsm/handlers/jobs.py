@@ -5,7 +5,7 @@ import msgspec
 from nomadpy.fsm import commands
 from nomadpy.models.jobs.job import Job
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import job_health, jobs, periodic, recommendations
+from nomadpy.state.tables import job_health, jobs, periodic
 
 
 def _written(job: Job) -> dict[str, int]:
@@ -60,18 +60,6 @@ def apply_reconcile_summaries(tx: Transaction, _: commands.ReconcileSummaries) -
 
 def apply_periodic_skip(tx: Transaction, c: commands.PeriodicSkip) -> None:
     periodic.note(tx, (c.namespace, c.job_id), c.launch_ns)
-
-
-def apply_recommendation_upsert(tx: Transaction, c: commands.RecommendationUpsert) -> object:
-    return recommendations.upsert(tx, c.recommendation)
-
-
-def apply_recommendation_delete(tx: Transaction, c: commands.RecommendationDelete) -> None:
-    recommendations.delete(tx, c.ids)
-
-
-def apply_usage_record(tx: Transaction, c: commands.UsageRecord) -> None:
-    recommendations.record_usage(tx, c.usages)
 
 
 def apply_job_health_update(tx: Transaction, c: commands.JobHealthUpdate) -> None:

@@ -57,11 +57,3 @@ def apply_service_report(tx: Transaction, c: commands.ServiceReport) -> None:
 
 def apply_service_delete(tx: Transaction, c: commands.ServiceDelete) -> None:
     services.delete(tx, c.namespace, c.id)
-
-
-def apply_pool_scaling_set(tx: Transaction, c: commands.PoolScalingSet) -> None:
-    nodes.set_pool_scaling(tx, c.scaling, c.node_indexes)
-    if c.drain is not None:
-        apply_node_drain(tx, c.drain)
-    if c.purge:
-        nodes.deregister(tx, [c.purge])

@@ -172,7 +172,7 @@ def shared_since(since: dict[str, int], reader: str) -> int | None:
 
 
 def claim_age(claimed_at: int, since: dict[str, int], reader: str) -> tuple[int, int]:
-    """Return the sort key of a claim that `reader` can see. The lowest keeps the name; see state/catalog/claims.py."""
+    """Return the sort key of a claim that `reader` can see. The lowest keeps the name; see feature_state/catalog/claims.py."""
     return max(claimed_at, shared_since(since, reader) or 0), claimed_at
 
 

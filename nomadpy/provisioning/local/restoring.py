@@ -7,6 +7,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.config.addresses import split_host_port
 from nomadpy.config.keyring import keyring_settings
 from nomadpy.config.model import Config
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.local.snapshots import UPLOAD_S, SnapshotSource
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.provisioning.progress import Progress
@@ -14,7 +15,6 @@ from nomadpy.runtime.errors import ConfigError, CorruptionError
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.persistence import archive
 from nomadpy.state.tables import restore_mode
-from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.trust import revocations
 lazy from nomadpy.daemon.setup.transit_keys import open_keyring
 

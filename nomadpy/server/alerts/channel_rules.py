@@ -5,6 +5,8 @@ from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit
 
 from nomadpy.config.urls import is_web_url
+from nomadpy.feature_state.catalog.nodes import host_of
+from nomadpy.feature_state.job_policies import JOB_POLICIES
 from nomadpy.models.cluster.alerts import (
     CHANNEL_NAME,
     RUNS_CHANNEL,
@@ -12,9 +14,7 @@ from nomadpy.models.cluster.alerts import (
     Reach,
 )
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.state.catalog.nodes import host_of
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import JOB_POLICIES
 
 MAX_URL = 4096
 TYPES = ("apprise", "webhook", "alertmanager", "heartbeat", RUNS_CHANNEL)

@@ -6,7 +6,14 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.fsm.commands import AlertChannelSet, AlertSilenceSet
+from nomadpy.feature_state.alerts import (
+    ALERT_CHANNELS,
+    ALERT_SILENCES,
+    ALERTS,
+    AlertChannelSet,
+    AlertSilenceSet,
+    not_found,
+)
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     FAULT,
@@ -39,8 +46,6 @@ from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.workloads.runs.notices import target_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableSpec, values
-from nomadpy.state.schema import ALERT_CHANNELS, ALERT_SILENCES, ALERTS
-from nomadpy.state.tables.alerts import not_found
 
 MAX_SILENCE_NS = 8760 * HOUR
 _SUBJECT_PREFIXES = ("job/", "host/", "volume/", "image/", "service/", "certificate/", "channel/")

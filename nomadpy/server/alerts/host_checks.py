@@ -3,14 +3,15 @@
 from collections import Counter
 from collections.abc import Iterable
 
+from nomadpy.feature_state.alerts import ALERTS
+from nomadpy.feature_state.network import node_subnets
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.models.cluster.alerts import MAX_CLOCK_SKEW_S, HostFinding
 from nomadpy.models.network.overlay import PROBLEM_ATTRIBUTE
 from nomadpy.models.nodes.node import Node, has_left, is_drained, is_rebooting, is_suspect
 from nomadpy.server.kernel.problems import Condition, Facts, HostState, Problem, Results, command
 from nomadpy.server.storage.growth import filling
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS, WEB_CERTIFICATES
-from nomadpy.state.tables import node_subnets
 from nomadpy.state.tables.host_volumes import written_static_volumes
 
 LOST_S = 30

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import AlertSilenceSet
+from nomadpy.feature_state.alerts import ALERT_SILENCES, MAX_SILENCES, AlertSilenceSet
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     AGENT_RESTART,
@@ -27,8 +27,6 @@ from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.cluster.trust.agents import agents_of, servers_of
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.problems import HostState, digest
-from nomadpy.state.schema import ALERT_SILENCES
-from nomadpy.state.tables.alerts import MAX_SILENCES
 
 
 class HostEndpoints:

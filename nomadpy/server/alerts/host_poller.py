@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+from nomadpy.feature_state.network.node_subnets import node_subnet
 from nomadpy.models.cluster.alerts import HostCheckRequest, HostReport
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.runtime import logs
@@ -12,7 +13,6 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.host_checks import responds
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.problems import HostState
-from nomadpy.state.tables.node_subnets import node_subnet
 
 log = logs.get(__name__)
 

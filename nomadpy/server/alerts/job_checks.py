@@ -1,5 +1,7 @@
 """Find the problems of jobs, their ingress routes and notification channels. Pure."""
 
+from nomadpy.feature_state.alerts import ALERT_CHANNELS, ALERTS, channel_of
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.jobspec.children import launch_of
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.schedules.periodic import is_launched, launch_after
@@ -22,7 +24,7 @@ from nomadpy.server.kernel.problems import (
 )
 from nomadpy.state import schema
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.tables import run_limits, run_notices
+from nomadpy.state.tables import run_limits
 
 UNHEALTHY_S = 60
 _MEMORY_WAITS_S = {
@@ -88,7 +90,7 @@ def memory(facts: Facts) -> Results:
                 )
     yield from problems.values()
     if any(node.status == "ready" and node.name not in facts.hosts for node in facts.state.nodes()):
-        stored = values(facts.state.rows(schema.ALERTS))
+        stored = values(facts.state.rows(ALERTS))
         yield from (
             Unknown(a.id) for a in stored if a.kind in _MEMORY_WAITS_S and a.id not in problems
         )
@@ -199,13 +201,12 @@ def early_deletions(facts: Facts) -> Results:
 
 def certificates(facts: Facts) -> Results:
     """Report the ingress certificates in use that cannot be issued or renewed, or are about to expire."""
-    for row in values(facts.state.rows(schema.WEB_CERTIFICATES)):
+    for row in values(facts.state.rows(WEB_CERTIFICATES)):
         if not row.jobs:
             continue
         condition = Condition("ingress-certificate", f"certificate/{row.name}", row.namespace)
         served = (
-            facts.state.rows(schema.WEB_CERTIFICATES).get((row.namespace, "uploaded", row.uploaded))
-            or row
+            facts.state.rows(WEB_CERTIFICATES).get((row.namespace, "uploaded", row.uploaded)) or row
         )
         left_ns, lifetime_ns = (
             served.not_after_ns - facts.now_ns,
@@ -228,7 +229,7 @@ def certificates(facts: Facts) -> Results:
 
 def channels(facts: Facts) -> Results:
     """Report a broken channel, so that the others can tell someone."""
-    for channel in values(facts.state.rows(schema.ALERT_CHANNELS)):
+    for channel in values(facts.state.rows(ALERT_CHANNELS)):
         if channel.error:
             namespace = "" if channel.namespace == ALL_NAMESPACES else channel.namespace
             test = f"nomadpy alerts channel test -namespace '{channel.namespace}' {channel.name}"
@@ -255,7 +256,7 @@ def health_webhook(facts: Facts) -> Results:
 def missing_channels(facts: Facts) -> Results:
     """Report the run results that wait for a channel that does not exist."""
     for key in sorted(facts.state.tables[schema.RUN_NOTICES.name].index_keys("channel")):
-        if run_notices.channel_of(facts.state, key) is None:
+        if channel_of(facts.state, key) is None:
             namespace, name = key
             yield Condition("channel-failing", f"channel/{name}", namespace).problem(
                 "warning",

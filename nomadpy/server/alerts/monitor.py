@@ -5,7 +5,14 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from nomadpy.fsm.commands import AlertNoticesUpdate, AlertsUpdate
+from nomadpy.feature_state.alerts import (
+    ALERT_CHANNELS,
+    ALERT_SILENCES,
+    ALERTS,
+    AlertNoticesUpdate,
+    AlertsUpdate,
+)
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.models.cluster.alerts import SETTLE_S, Alert
 from nomadpy.models.cluster.machines import HostCopy
 from nomadpy.models.images import ImageKey
@@ -60,12 +67,12 @@ CHECKS: dict[Check, TableSpec[Any, Any] | None] = {
     job_checks.deployments: schema.DEPLOYMENTS,
     job_checks.periodic_runs: schema.PERIODIC_LAUNCHES,
     job_checks.early_deletions: schema.RUN_EARLY_DELETIONS,
-    job_checks.certificates: schema.WEB_CERTIFICATES,
+    job_checks.certificates: WEB_CERTIFICATES,
     request_checks.ingress_errors: None,
     request_checks.slow_requests: None,
     job_checks.missing_channels: schema.RUN_NOTICES,
     job_checks.health_webhook: None,
-    job_checks.channels: schema.ALERT_CHANNELS,
+    job_checks.channels: ALERT_CHANNELS,
 }
 """A check that scans a table runs when that table or the results of pings have changed, and every RECHECK_S. The others run in every round.
 
@@ -78,7 +85,7 @@ class AlertMonitor(Duty):
 
     name = "alerts"
     waits_for_restore = True
-    tables = (schema.ALERT_SILENCES.name,)
+    tables = (ALERT_SILENCES.name,)
 
     def __init__(
         self,
@@ -148,7 +155,7 @@ class AlertMonitor(Duty):
         results: list[Problem | Unknown] = []
         is_complete = True
         self._poll_suspects(facts)
-        stored = {alert.id: alert for alert in values(facts.state.rows(schema.ALERTS))}
+        stored = {alert.id: alert for alert in values(facts.state.rows(ALERTS))}
         for check, table in (CHECKS | self._core.extensions.alert_checks).items():
             try:
                 results += await self._run_check(check, table, facts)
@@ -157,7 +164,7 @@ class AlertMonitor(Duty):
                 log.exception("alert check failed", check=check.__name__)
                 results += map(Unknown, stored)
                 is_complete = False
-        silences = list(values(facts.state.rows(schema.ALERT_SILENCES)))
+        silences = list(values(facts.state.rows(ALERT_SILENCES)))
         await self._report_outage(facts)
         after_outage = self._core.clock.monotonic() < self._settled_s
         explained = dependency_checks.with_host_causes(results, facts)
@@ -293,7 +300,7 @@ class AlertMonitor(Duty):
 
 
 def _relevant_results(check: Check, facts: Facts) -> list[Problem | Unknown]:
-    stored = facts.state.rows(schema.ALERTS)
+    stored = facts.state.rows(ALERTS)
     return [
         result
         for result in check(facts)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.alerts import ALERT_CHANNELS, ALERT_NOTICES, ALERTS
 from nomadpy.models.cluster.alerts import (
     LOST_HOST,
     WITHOUT_ALERTS,
@@ -19,7 +20,6 @@ from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.server.kernel.problems import HOUR, MINUTE, by_urgency
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS
 
 MAX_DESCRIBED = 10
 MAX_ENDED = 100

@@ -9,7 +9,15 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import AlertChannelSet, AlertDelivery, RunNoticesSent
+from nomadpy.feature_state.alerts import (
+    ALERT_CHANNELS,
+    ALERT_NOTICES,
+    ALERTS,
+    AlertChannelSet,
+    AlertDelivery,
+    RunNoticesSent,
+    channel_of,
+)
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.cluster.alerts import (
     RUNS_CHANNEL,
@@ -32,7 +40,7 @@ from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.server.workloads.runs.notices import result_notice, sample_notice
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERTS, RUNS
+from nomadpy.state.schema import RUNS
 from nomadpy.state.tables import restore_mode, run_notices
 
 log = logs.get(__name__)
@@ -184,7 +192,7 @@ class Notifier(Duty):
 
     async def _serve_results(self, key: ScopedName) -> None:
         failures = 0
-        while channel := run_notices.channel_of(self._core.snapshot(), key):
+        while channel := channel_of(self._core.snapshot(), key):
             await self._rekey(channel)
             if not (runs := self._next_results(key)):
                 await asyncio.sleep(PAUSE_S)

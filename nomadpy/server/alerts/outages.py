@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.alerts import ALERT_CHANNELS, ALERT_SILENCES
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.cluster.alerts import (
     OUTAGE,
@@ -22,7 +23,6 @@ from nomadpy.server.alerts.tracker import silenced_until
 from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.kernel.problems import Condition, Facts
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import ALERT_CHANNELS, ALERT_SILENCES
 
 MIN_OUTAGE_NS = 20 * SECOND
 """Longer than an election."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.jobspec.dependencies import targets
 from nomadpy.models.calls.services import IngressTraffic
 from nomadpy.models.cluster.alerts import Alert, Severity
@@ -24,7 +25,6 @@ from nomadpy.server.kernel.problems import (
 )
 from nomadpy.server.workloads.deployments.traffic import ServiceKey
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 
 MIN_ERROR_RATIO = 0.05
 MIN_SLOW_RATIO = 0.05

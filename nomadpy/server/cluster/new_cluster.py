@@ -2,10 +2,11 @@
 
 import asyncio
 
+from nomadpy.feature_state.network.commands import ClusterNetworkSet
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.fsm.commands import (
     AutopilotConfigSet,
     ClusterMetadataSet,
-    ClusterNetworkSet,
     RootKeyUpsert,
     SchedulerConfigSet,
 )
@@ -17,7 +18,6 @@ from nomadpy.server.access.keyring.key_rotation import KeyRotation
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.state.tables.node_subnets import cluster_network
 
 log = logs.get(__name__)
 

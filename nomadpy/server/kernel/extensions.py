@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from nomadpy.acl.principal import Principal
-from nomadpy.fsm.commands import WarmRunStart
+from nomadpy.feature_state.warm_runs import WarmRunStart
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.cluster_status import BackupStatus

@@ -7,10 +7,10 @@ from nomadpy.config.blocks import AwsStorage, Server
 from nomadpy.config.integrations.acme import AcmeBlock
 from nomadpy.config.integrations.identities import IdentitySettings
 from nomadpy.config.server_options import ServerOptions
+from nomadpy.feature_state.node_pool_scaling.requests import PoolRules
 from nomadpy.fsm.formats import OWN, Formats
 from nomadpy.models.cluster.operator import AutopilotConfiguration, PreemptionConfig
 from nomadpy.models.network.overlay import ClusterNetwork
-from nomadpy.scheduler.node_pool_scaling.requests import PoolRules
 from nomadpy.state.reads import DEFAULT_AUTOPILOT
 
 SCHEDULER_TYPES = ("service", "batch", "system", "sysbatch")

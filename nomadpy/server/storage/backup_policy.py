@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 
 import msgspec
 
+from nomadpy.feature_state.backups import BACKUP_RECORDS
 from nomadpy.models.cluster.backups import SIGNED_ACCESS_FORMAT, BackupSchedule, ClusterBackupPolicy
 from nomadpy.models.cluster.cluster_status import BackupStatus
 from nomadpy.models.cluster.settings import APPLIED_ATTRIBUTE, LOCAL, StoredSetting
@@ -19,7 +20,7 @@ from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
 from nomadpy.models.nodes.volume_backup import MAX_KEEP
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS
+from nomadpy.state.schema import CLUSTER_SETTINGS
 
 OVERDUE_NS = 3600 * SECOND
 """How long after its scheduled time a backup counts as overdue."""

@@ -1,5 +1,6 @@
 """Which nodes keep the blobs of images and run files, and how often their copies are checked. Pure."""
 
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.nodes.node import (
     CLUSTER_IMAGES,
@@ -13,7 +14,7 @@ from nomadpy.server.workloads.job_admission.namespace_rules import allows
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import IMAGES, RUN_BLOBS
+from nomadpy.state.schema import RUN_BLOBS
 
 INTERVAL_S = 10.0
 VERIFY_S = 600.0

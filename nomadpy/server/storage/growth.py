@@ -3,8 +3,8 @@
 import collections
 from collections.abc import Mapping, Sequence
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.server.kernel.problems import Condition, Facts, Results
-from nomadpy.state.schema import ALERTS
 
 SAMPLE_S = 600
 _HALF_WINDOWS = (3, 18)

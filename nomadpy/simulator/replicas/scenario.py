@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.volume_operations.volume_replicas import VOLUME_REPLICAS
 from nomadpy.models import calls
 from nomadpy.models.nodes.host_volume import FILE_SYSTEM, WRITER, HostVolume, HostVolumeCapability
 from nomadpy.models.nodes.volume_replica import MIN_INTERVAL, ReplicationPolicy
@@ -26,7 +27,6 @@ from nomadpy.simulator.real_agents.faults import AgentFaults
 from nomadpy.simulator.replicas.hosts import Disks, ReplicaHost
 from nomadpy.simulator.scenario import FORM_S, Verdict
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import VOLUME_REPLICAS
 
 FAILOVER = ReplicationPolicy(interval=MIN_INTERVAL, failover_max_age=10 * MIN_INTERVAL)
 _NAMES = ("data", "wal")

@@ -6,6 +6,11 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
+from nomadpy.feature_state.frameworks.framework_tasks import (
+    framework_tasks_of_alloc,
+    tasks_of_framework,
+)
+from nomadpy.feature_state.frameworks.schema import FRAMEWORK_TASKS
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls import Read, Write
 from nomadpy.models.envelope import DEFAULT_NAMESPACE, Answer
@@ -32,7 +37,7 @@ from nomadpy.runtime.errors import DefiniteError, NomadError
 from nomadpy.simulator.cluster import SimCluster
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import ALLOCS, FRAMEWORK_TASKS
+from nomadpy.state.schema import ALLOCS
 
 CALL_TIMEOUT_S = 20.0
 LAUNCH_EVERY_S = 0.5
@@ -177,8 +182,8 @@ class FrameworkWorkload:
         for framework in self._frameworks.values():
             if reason := framework.unsettled(restored_at):
                 return reason
-            if remaining := leader.process.store.snapshot().framework_tasks(
-                (DEFAULT_NAMESPACE, framework.id)
+            if remaining := tasks_of_framework(
+                leader.process.store.snapshot(), (DEFAULT_NAMESPACE, framework.id)
             ):
                 return f"{framework.id} still has {remaining[0].status}"
         return ""
@@ -199,7 +204,7 @@ class FrameworkWorkload:
                 if before and after and before.ended and before.status != after.status:
                     return f"task {task_id} of {framework_id} changed after its end"
             elif change.table == ALLOCS.name and after is not None and launched_by(after.job):
-                has_live_task = bool(snapshot.framework_tasks_of_alloc(after.id))
+                has_live_task = bool(framework_tasks_of_alloc(snapshot, after.id))
                 if has_live_task == client_terminal(after):
                     return f"allocation {after.name} is {after.client_status}, and no task agrees with that"
         return ""

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.kv.schema import KV, LOCK_DELAYS, SESSIONS
 from nomadpy.models import calls
 from nomadpy.models.consul.kv import KVOperation, KVPair, StoredEntry, Verb
 from nomadpy.models.envelope import WriteOptions
@@ -22,7 +23,6 @@ from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import CorruptionError, NomadError
 from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.workloads.jobs import CALL_TIMEOUT_S
-from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -67,7 +67,7 @@ class KVWorkload:
         if leader is None or leader.process is None:
             return "no leader"
         snapshot = leader.process.store.snapshot()
-        remaining = len(snapshot.rows(schema.SESSIONS)) + len(snapshot.rows(schema.LOCK_DELAYS))
+        remaining = len(snapshot.rows(SESSIONS)) + len(snapshot.rows(LOCK_DELAYS))
         return f"{remaining} sessions and lock delays remain" if remaining else ""
 
     # -- clients --------------------------------------------------------------------------------------
@@ -157,7 +157,7 @@ class KVWorkload:
         if changes.index <= self._newest:
             return
         self._newest = changes.index
-        holder = _holder(snapshot.rows(schema.KV).get(("default", LOCK)))
+        holder = _holder(snapshot.rows(KV).get(("default", LOCK)))
         if changes.restored:
             # An operator's restore discards later writes on purpose.
             self._restored_at = changes.index
@@ -168,17 +168,17 @@ class KVWorkload:
         self._holder = holder
         for change in changes.changes:
             problem = ""
-            if change.table == schema.SESSIONS.name and change.after is None:
+            if change.table == SESSIONS.name and change.after is None:
                 expired = changes.command == "SessionInvalidate"
                 if expired and _now_s() < self._leases.get(change.before.id, 0.0):
                     problem = f"session {change.before.id} expired during its lease"
-            elif change.table == schema.KV.name and change.key[1] == LOCK:
+            elif change.table == KV.name and change.key[1] == LOCK:
                 problem = self._lock_problem(snapshot, change)
             if problem:
                 self._violations.append(f"entry {changes.index}: {problem}")
 
     def _lock_problem(self, snapshot: Snapshot, change: Change) -> str:
-        sessions, namespace = snapshot.rows(schema.SESSIONS), change.key[0]
+        sessions, namespace = snapshot.rows(SESSIONS), change.key[0]
         before, after = _holder(change.before), _holder(change.after)
         if after and sessions.get((namespace, after)) is None:
             return f"the lock is held by {after}, which does not exist"

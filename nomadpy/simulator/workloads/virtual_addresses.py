@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.catalog.schema import NAME_CLAIMS
+from nomadpy.feature_state.network.schema import VIRTUAL_ADDRESSES
 from nomadpy.models.calls import JobDeregister, JobWrite
 from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.rpc.method import Method
@@ -16,7 +18,6 @@ from nomadpy.simulator.cluster import SimCluster, SimServer
 from nomadpy.simulator.workloads.jobs import CALL_TIMEOUT_S
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import NAME_CLAIMS, VIRTUAL_ADDRESSES
 
 _JOBS = [f"virtual-{number}" for number in range(3)]
 _SERVICES_PER_JOB = 20

@@ -11,17 +11,28 @@ from dataclasses import dataclass, field, fields
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, get_type_hints
 
+from nomadpy.models.frameworks.framework import FrameworkTask
+from nomadpy.models.jobs.run import StoredRun
 from nomadpy.models.jobs.service import ServiceRegistration
+from nomadpy.models.nodes.host_volume import HostVolume
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.plan import Plan
 from nomadpy.state.engine.changes import Change
-from nomadpy.state.engine.table import TableSpec
+from nomadpy.state.engine.table import Amounts, Table, TableSpec
 from nomadpy.state.schema import RESTORED
 
 if TYPE_CHECKING:
+    from nomadpy.state.engine.snapshot import Snapshot
     from nomadpy.state.engine.transaction import Transaction
     from nomadpy.state.reads import Reads
 
 type Handler = Callable[[Transaction, Any], object]
 """Applies a command, and returns its result. The annotation of the second parameter names the command."""
+
+type Follower = Callable[[Transaction, list[Change], list[ServiceRegistration]], None]
+"""Takes a transaction's changes, and the service registrations that were removed because of them."""
+
+type Tables = dict[str, Table[Any, Any]]
 
 type TimeRule = Callable[[Any, int], Any]
 """Takes a value and the current time. Returns the same object if it needs no change. See tables/future_times.py."""
@@ -53,7 +64,42 @@ class InstanceGate(NamedTuple):
 class Hooks:
     """How a module takes part in other modules' writes. Hooks of one kind are called in the order of the modules."""
 
+    # Before each commit
     instance_gates: tuple[InstanceGate, ...] = ()
+    followers: tuple[Follower, ...] = ()
+    """Each writes derived rows. They are skipped if an entry changes only plain tables."""
+
+    # When the core writes or deletes a row
+    on_job_change: tuple[Callable[[Transaction, str, str], None], ...] = ()
+    """Each takes the namespace and ID of a job that was registered or purged."""
+    on_node_delete: tuple[Callable[[Transaction, str, bool], None], ...] = ()
+    """Each takes a node's ID, and whether it left after all of its allocations had ended."""
+    on_pool_delete: tuple[Callable[[Transaction, str], None], ...] = ()
+    on_volume_delete: tuple[Callable[[Transaction, HostVolume], None], ...] = ()
+    on_namespace_delete: tuple[Callable[[Transaction, str], None], ...] = ()
+    """Each deletes the rows that a later namespace with the same name must not inherit."""
+    on_launch: tuple[Callable[[Transaction, FrameworkTask], None], ...] = ()
+    """Each takes a task of another scheduler's plan, after its allocation is stored."""
+    on_jobless_cancel: tuple[Callable[[Transaction, StoredRun], None], ...] = ()
+    """Each takes a canceled run that has no job of its own to stop."""
+
+    # Questions that the core asks
+    launch_refusals: tuple[Callable[[Reads, Plan], str], ...] = ()
+    """Each returns why another scheduler's plan cannot be launched, or ""."""
+    namespace_refusals: tuple[Callable[[Reads, str], str], ...] = ()
+    """Each returns why a namespace cannot be deleted, or ""."""
+    quota_usage: tuple[Callable[[Reads, str], Amounts], ...] = ()
+    """Each returns what a namespace uses, by the names in models/quotas/usage.py."""
+    node_data: tuple[Callable[[Reads, Node], bool], ...] = ()
+    """Each returns whether a node has the only copy of some data."""
+
+    # Snapshots. Restore hooks take the running state and the restored one.
+    kept_tables: tuple[Callable[[Snapshot, Snapshot], Tables], ...] = ()
+    """Each returns tables that replace the snapshot's, before it is migrated."""
+    after_restore: tuple[Callable[[Snapshot, Snapshot], Snapshot], ...] = ()
+    """Each returns the migrated state with what must not go back in time."""
+    redactions: tuple[tuple[TableSpec[Any, Any], Callable[[Any], Any]], ...] = ()
+    """Each removes the secrets from a table's rows, for a snapshot that is shared."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -15,7 +15,6 @@ from typing import IO, Any
 
 import msgspec
 
-from nomadpy.models.access.auth_method import sanitized
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.cluster.trust import TrustState
 from nomadpy.runtime.archives.bounded_tar import BoundedTarFile
@@ -27,7 +26,6 @@ from nomadpy.state.engine.table import table_of
 from nomadpy.state.persistence import persist
 from nomadpy.state.persistence.row_decoder import Present
 from nomadpy.state.schema import (
-    ACL_AUTH_METHODS,
     ACL_TOKENS,
     ALLOCS,
     EVALS,
@@ -204,7 +202,8 @@ def without_secrets(snapshot: Snapshot) -> Snapshot:
     """Return the state without key material or the secrets of tokens, nodes and auth methods."""
     empty = {spec.name: table_of(spec) for spec in (ONE_TIME_TOKENS, JOIN_TOKENS)}
     tables = {**snapshot.tables, **empty}
-    for name, bare in _BARE.items():
+    of_features = {spec.name: bare for spec, bare in snapshot.schema.hooks.redactions}
+    for name, bare in (_BARE | of_features).items():
         writer = tables[name].writer()
         for key, row in tables[name].items():
             writer.put(key, bare(row))
@@ -234,7 +233,6 @@ _BARE: dict[str, Callable[[Any], Any]] = {
     TRUST.name: _without_next_ca,
     NODES.name: _without_id,
     ACL_TOKENS.name: _without_id,
-    ACL_AUTH_METHODS.name: sanitized,
 }
 
 

@@ -11,10 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.models import gotime
-from nomadpy.models.autoscaling.pool_scaling import PoolScaling
-from nomadpy.models.cluster.alerts import FAULT, MAX_GRACE_S, RESTART, SETTLE_S, AlertSilence
 from nomadpy.models.cluster.joining import POOL_TOKEN_TTL_NS, JoinToken
-from nomadpy.models.network.certificates import StoredCertificate
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import DeploymentState
 from nomadpy.runtime.units import SECOND
@@ -23,7 +20,7 @@ from nomadpy.state.engine.modules import TimeRule
 from nomadpy.state.engine.table import TableSpec
 from nomadpy.state.engine.transaction import Transaction
 
-_WEEK = 7 * 24 * 3600 * SECOND
+WEEK = 7 * 24 * 3600 * SECOND
 
 
 def rewind(tx: Transaction, tables: list[str]) -> None:
@@ -107,7 +104,7 @@ def each(rule: TimeRule) -> TimeRule:
 
 
 def _join_token(token: JoinToken, now_ns: int) -> Any:
-    return at_most("expires_ns", POOL_TOKEN_TTL_NS if token.node_pool else _WEEK)(token, now_ns)
+    return at_most("expires_ns", POOL_TOKEN_TTL_NS if token.node_pool else WEEK)(token, now_ns)
 
 
 def _node_status(node: Node, now_ns: int) -> Node:
@@ -119,44 +116,13 @@ def _progress_deadline(group: DeploymentState, now_ns: int) -> Any:
     return at_most("require_progress_by", group.progress_deadline)(group, now_ns)
 
 
-def _announcement(silence: AlertSilence, now_ns: int) -> AlertSilence:
-    if silence.kind not in (RESTART, FAULT):
-        return silence
-    is_impossible = silence.end_time > now_ns + (MAX_GRACE_S + SETTLE_S) * SECOND
-    return replace(silence, end_time=now_ns + SETTLE_S * SECOND) if is_impossible else silence
-
-
-def _certificate_retry(row: StoredCertificate, now_ns: int) -> StoredCertificate:
-    longest_ns = _WEEK if row.is_rate_limited else _WEEK // 7
-    return replace(row, retry_ns=now_ns) if row.retry_ns > now_ns + longest_ns else row
-
-
-def _pool_deadlines(pool: PoolScaling, now_ns: int) -> PoolScaling:
-    """Every step that sets a deadline also records an event."""
-    ahead_ns = max((event.time for event in pool.events), default=0) - now_ns
-    if ahead_ns <= 0:
-        return pool
-    return replace(
-        earlier(pool, ahead_ns, "add_after", "remove_after"),
-        addition=pool.addition and earlier(pool.addition, ahead_ns, "until"),
-        removal=pool.removal and earlier(pool.removal, ahead_ns, "until"),
-    )
-
-
 _WRITTEN = events("create_time", "modify_time")
 _OPERATION = events("start_time", "end_time")
 
 RULES: dict[TableSpec[Any, Any], TimeRule] = {
     schema.ACL_TOKENS: period("create_time", "expires_ns"),
-    schema.ALERTS: events("start_time", "modify_time", "clear_time"),
-    schema.ALERT_CHANNELS: events("last_delivery_time"),
-    schema.ALERT_NOTICES: events("time", "end_time"),
-    schema.ALERT_SILENCES: all_of(period("start_time", "end_time"), _announcement),
     schema.ALLOCS: all_of(
         _WRITTEN, within("reschedule_tracker", within("events", each(events("reschedule_time"))))
-    ),
-    schema.BACKUP_RECORDS: all_of(
-        events("backup_time", "attempt_time"), within("test", events("time", "passed_time"))
     ),
     schema.DEPLOYMENTS: all_of(_WRITTEN, within("task_groups", each(_progress_deadline))),
     schema.EVALS: all_of(period("create_time", "wait_until"), events("modify_time")),
@@ -166,7 +132,6 @@ RULES: dict[TableSpec[Any, Any], TimeRule] = {
         within("operation", _OPERATION),
         within("last_failover", _OPERATION),
     ),
-    schema.IMAGES: events("push_time", "unused_since", "backup_time"),
     schema.JOB_HEALTH: all_of(events("modify_time"), within("health", events("since"))),
     schema.JOIN_TOKENS: _join_token,
     schema.NODES: all_of(
@@ -174,10 +139,6 @@ RULES: dict[TableSpec[Any, Any], TimeRule] = {
     ),
     schema.ONE_TIME_TOKENS: at_most("expires_ns", 600 * SECOND),
     schema.PERIODIC_LAUNCHES: min,
-    schema.POOL_SCALING: all_of(_pool_deadlines, within("events", each(events("time")))),
     schema.ROOT_KEYS: all_of(period("create_time", "publish_time"), events("retired_time")),
     schema.SCALING_EVENTS: each(each(events("time"))),
-    schema.SERVICE_FAULTS: within("status", period("start_time", "end_time")),
-    schema.TASK_USAGE: events("oom_ns", "offered_ns"),
-    schema.WEB_CERTIFICATES: _certificate_retry,
 }

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Iterable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from nomadpy.jobspec.bound_volumes import (
     BOUND_VOLUMES_FORMAT,
@@ -19,7 +20,6 @@ from nomadpy.jobspec.bound_volumes import (
 )
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.job_owner import owning_database
 from nomadpy.models.jobs.job import Job, VolumeRequest, find_group
 from nomadpy.models.nodes.host_volume import (
     READY,
@@ -34,16 +34,16 @@ from nomadpy.models.nodes.host_volume import (
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import COPY_SOURCE, VolumeOperation
 from nomadpy.models.nodes.volume_names import find_volume
+from nomadpy.models.nodes.volume_replica import REPLICA_FORMAT
 from nomadpy.models.nodes.volume_usage import USAGE_FORMAT, used_bytes
 from nomadpy.models.quotas.limits import limits
 from nomadpy.models.quotas.usage import HOST_VOLUMES
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
 from nomadpy.state import schema
-from nomadpy.state.engine.table import values
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import quotas, volume_replicas
+from nomadpy.state.tables import quotas
 
 CLAIMS_SINCE = 3
 """The first log format in which placements create claims."""
@@ -92,18 +92,17 @@ def upsert(tx: Transaction, volumes: Iterable[HostVolume]) -> list[str]:
             modify_time=tx.now_ns,
         )
         if existing is not None:
-            stored = volume_replicas.keeping_replication(stored, existing)
+            stored = _keeping_replication(stored, existing)
         tx.put(schema.HOST_VOLUMES, key, _keeping_operation(stored, existing))
         ids.append(volume.id)
     return ids
 
 
 def holds_data(state: Reads, node: Node) -> bool:
-    """Whether a node has a dynamic host volume, a static one that was written to, or the only copy of a pushed image."""
+    """Whether a node has a dynamic host volume, a static one that was written to, or the only copy of a feature's data."""
     if state.host_volumes_by_node(node.id) or written_static_volumes(state, node):
         return True
-    images = values(state.rows(schema.IMAGES))
-    return any(list(image.nodes) == [node.id] and not image.origin for image in images)
+    return any(has_only_copy(state, node) for has_only_copy in state.schema.hooks.node_data)
 
 
 def written_static_volumes(state: Reads, node: Node) -> list[str]:
@@ -158,7 +157,7 @@ def with_operation(
             raise in_use(volume, users)
         after = msgspec.structs.replace(after, start_time=tx.now_ns)
         if after.kind != "backup":
-            volume = volume_replicas.with_next_epoch(tx, volume)
+            volume = with_next_epoch(tx, volume)
     if not after.step:
         after = msgspec.structs.replace(after, end_time=tx.now_ns)
         if after.scheduled:
@@ -232,7 +231,8 @@ def delete(tx: Transaction, namespace: str, ids: Sequence[str]) -> None:
             raise in_use(volume, users)
         for claim in tx.volume_claims_by_volume(volume_id):
             tx.delete(schema.VOLUME_CLAIMS, claim.id)
-        volume_replicas.retire_all(tx, volume)
+        for hook in tx.schema.hooks.on_volume_delete:
+            hook(tx, volume)
         tx.delete(schema.HOST_VOLUMES, (namespace, volume_id))
 
 
@@ -346,14 +346,6 @@ def claim(tx: Transaction, placements: Iterable[Allocation], planned: Job | None
             _claim(tx, alloc)
 
 
-def replicate_existing(tx: Transaction) -> None:
-    """Give the volumes from before DEFAULT_REPLICATION_FORMAT a replica. A managed database has its own."""
-    for volume in sorted(tx.host_volumes(), key=lambda volume: volume.id):
-        jobs = (alloc.job for alloc in map(tx.alloc, users_of(tx, volume)) if alloc)
-        if not any(owning_database(job) is not None for job in jobs):
-            volume_replicas.replicate_by_default(tx, volume)
-
-
 def claim_for_running(tx: Transaction) -> None:
     """Claim the volumes of the allocations that were placed before BOUND_VOLUMES_FORMAT."""
     for alloc in sorted(tx.allocs(), key=lambda alloc: (alloc.create_index, alloc.id)):
@@ -422,3 +414,20 @@ def _claim_id(alloc_id: str, volume_id: str) -> str:
     """Derive the ID from the allocation and volume, so that it is the same on every server."""
     digest = hashlib.blake2b(f"{alloc_id}/{volume_id}".encode(), digest_size=16).digest()
     return str(uuid.UUID(bytes=digest))
+
+
+def with_next_epoch(tx: Transaction, volume: HostVolume) -> HostVolume:
+    """Return the volume with a higher epoch. Unlike a counter, the log index also rises across a snapshot restore."""
+    if tx.log_format() < REPLICA_FORMAT:
+        return volume
+    return replace(volume, epoch=max(volume.epoch + 1, tx.index), modify_index=tx.index)
+
+
+def _keeping_replication(volume: HostVolume, existing: HostVolume) -> HostVolume:
+    """Return an updated volume with the fields that only replication and operations change."""
+    return replace(
+        volume,
+        replication=existing.replication,
+        epoch=existing.epoch,
+        last_failover=existing.last_failover,
+    )

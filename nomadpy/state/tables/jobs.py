@@ -22,7 +22,7 @@ from nomadpy.runtime.errors import (
 from nomadpy.state import schema
 from nomadpy.state.derive import recount
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import evals, host_volumes, periodic, port_claims, recommendations
+from nomadpy.state.tables import evals, host_volumes, periodic, port_claims
 from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 
 TRACKED_VERSIONS = 6
@@ -80,7 +80,8 @@ def register(
     if submission is not None:
         tx.put(schema.JOB_SUBMISSIONS, (*key, stored.version), submission)
     periodic.registered(tx, stored)
-    recommendations.follow_job(tx, *key)
+    for hook in tx.schema.hooks.on_job_change:
+        hook(tx, *key)
     _forget_old_versions(tx, *key)
     _evaluate(tx, stored, evaluation)
     return stored
@@ -123,7 +124,8 @@ def remove(tx: Transaction, namespace: str, job_id: str) -> None:
     tx.delete(schema.PERIODIC_LAUNCHES, (namespace, job_id))
     host_volumes.forget_job(tx, namespace, job_id)
     tx.delete(schema.JOBS, (namespace, job_id))
-    recommendations.follow_job(tx, namespace, job_id)
+    for hook in tx.schema.hooks.on_job_change:
+        hook(tx, namespace, job_id)
 
 
 def purge_all(tx: Transaction, jobs: Iterable[tuple[str, str]], *, only_dead: bool) -> None:

@@ -9,15 +9,7 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError, Validatio
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import (
-    alerts,
-    images,
-    run_archive,
-    run_files,
-    run_limits,
-    service_faults,
-    web_certificates,
-)
+from nomadpy.state.tables import run_archive, run_files, run_limits
 from nomadpy.state.tables.cluster_settings import delete_grants
 
 
@@ -46,18 +38,16 @@ def delete(tx: Transaction, names: Iterable[str], *, region: str) -> None:
             raise InvalidRequestError("can not delete default namespace", status=500)
         if tx.delete(schema.NAMESPACES, name) is None:
             raise NotFoundError("Namespace not found")
-        _delete_contents(tx, name)
+        delete_contents(tx, name)
         problems += [f'namespace "{name}" {reason}: [{region}]' for reason in left_in(tx, name)]
     if problems:
         raise ValidationError(format_errors(problems))
 
 
-def _delete_contents(tx: Transaction, name: str) -> None:
+def delete_contents(tx: Transaction, name: str) -> None:
     """Delete the rows that a later namespace with the same name must not inherit."""
-    web_certificates.delete_namespace(tx, name)
-    alerts.delete_namespace(tx, name)
-    service_faults.delete_namespace(tx, name)
-    images.delete_namespace(tx, name)
+    for hook in tx.schema.hooks.on_namespace_delete:
+        hook(tx, name)
     run_files.delete_namespace(tx, name)
     run_limits.delete_namespace(tx, name)
     run_archive.delete_namespace(tx, name)
@@ -75,8 +65,7 @@ def left_in(tx: Reads, name: str) -> list[str]:
         reasons.append("has volumes associated with it in regions")
     if any(True for _ in tx.variables(name)):
         reasons.append("has variables associated with it in regions")
-    if tx.rows(schema.KV).total(name):
-        reasons.append("has KV entries in regions")
+    reasons += filter(None, (refusal(tx, name) for refusal in tx.schema.hooks.namespace_refusals))
     if tx.rows(schema.SERVICE_DETAILS).count("external", name):
         reasons.append("has external services in regions")
     if any(True for _ in tx.frameworks(name)):

@@ -11,7 +11,6 @@ from collections.abc import Iterable
 import msgspec
 
 from nomadpy.models import gotime
-from nomadpy.models.autoscaling.pool_scaling import PoolScaling
 from nomadpy.models.nodes.node import (
     DEFAULT_POOL,
     LEFT,
@@ -34,7 +33,7 @@ from nomadpy.runtime.errors import (
 from nomadpy.runtime.units import SECOND
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import host_volumes, node_subnets
+from nomadpy.state.tables import host_volumes
 
 EVENTS_KEPT = 10
 SECOND_NS = SECOND
@@ -111,7 +110,7 @@ def set_status(tx: Transaction, node_id: str, status: str, event: NodeEvent | No
     """Change a node's status. Raises NotFoundError, InvalidRequestError."""
     if status not in _STATUSES:
         raise InvalidRequestError(f'invalid status "{status}"', status=500)
-    node = _existing(tx, node_id)
+    node = existing_node(tx, node_id)
     missed = node.last_missed_heartbeat_index
     if status in _UNRESPONSIVE and node.status not in _UNRESPONSIVE:
         missed = tx.index
@@ -166,7 +165,7 @@ def set_drain(
 
     A draining node is ineligible, and becomes eligible afterward only with `mark_eligible`. Raises NotFoundError.
     """
-    node = _existing(tx, node_id)
+    node = existing_node(tx, node_id)
     eligibility = node.scheduling_eligibility
     if drain is not None:
         eligibility = INELIGIBLE
@@ -221,7 +220,7 @@ def set_eligibility(
     """Set a node's eligibility. Raises NotFoundError or InvalidRequestError, including while the node is draining."""
     if eligibility not in (ELIGIBLE, INELIGIBLE):
         raise InvalidRequestError(f'invalid scheduling eligibility "{eligibility}"', status=500)
-    node = _existing(tx, node_id)
+    node = existing_node(tx, node_id)
     if node.drain_strategy is not None and eligibility == ELIGIBLE:
         raise InvalidRequestError(
             "can not set node's scheduling eligibility to eligible while it is draining", status=500
@@ -245,7 +244,8 @@ def deregister(tx: Transaction, node_ids: Iterable[str]) -> None:
     for node_id in node_ids:
         node = tx.delete(schema.NODES, node_id)
         removed.append(node)
-        node_subnets.retire(tx, node_id, is_unused=node is not None and _left_empty(tx, node))
+        for hook in tx.schema.hooks.on_node_delete:
+            hook(tx, node_id, node is not None and _left_empty(tx, node))
         host_volumes.follow(tx, node_id)
     if all(node is None for node in removed):
         raise NotFoundError("node not found")
@@ -302,20 +302,8 @@ def delete_pools(tx: Transaction, names: Iterable[str], *, region: str) -> None:
         if name in schema.BUILT_IN_POOLS:
             raise InvalidRequestError(f'deleting node pool "{name}" is not allowed')
         tx.delete(schema.NODE_POOLS, name)
-        tx.delete(schema.POOL_SCALING, name)
-
-
-def set_pool_scaling(tx: Transaction, scaling: PoolScaling, node_indexes: dict[str, int]) -> None:
-    """Store the progress of a pool's scaling. Raises ConflictError if it, or one of these nodes, has another modify index."""
-    stale = any(
-        _existing(tx, node_id).modify_index != index
-        for node_id, index in sorted(node_indexes.items())
-    )
-    if stale or tx.pool_scaling(scaling.pool).modify_index != scaling.modify_index:
-        raise ConflictError(f'node pool "{scaling.pool}" changed while its scaling was decided')
-    tx.put(
-        schema.POOL_SCALING, scaling.pool, msgspec.structs.replace(scaling, modify_index=tx.index)
-    )
+        for hook in tx.schema.hooks.on_pool_delete:
+            hook(tx, name)
 
 
 def _pool_in_use(reason: str) -> ValidationError:
@@ -386,7 +374,8 @@ def _with_event(tx: Transaction, node: Node, event: NodeEvent | None) -> list[No
     return [*(node.events or []), event][-EVENTS_KEPT:]
 
 
-def _existing(tx: Transaction, node_id: str) -> Node:
+def existing_node(tx: Transaction, node_id: str) -> Node:
+    """Return a node. Raises NotFoundError."""
     node = tx.node(node_id)
     if node is None:
         raise NotFoundError("node not found")

@@ -16,15 +16,7 @@ from nomadpy.models.statuses import CLIENT_TERMINAL, DEPLOYMENT_TERMINAL, DESIRE
 from nomadpy.state import schema
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import (
-    deployments,
-    evals,
-    framework_tasks,
-    host_volumes,
-    jobs,
-    port_claims,
-    quotas,
-)
+from nomadpy.state.tables import deployments, evals, host_volumes, jobs, port_claims, quotas
 
 
 def upsert(tx: Transaction, plans: Iterable[Plan]) -> list[str]:
@@ -41,9 +33,10 @@ def launch_refusal(state: Reads, plan: Plan) -> str:
             clashes := port_claims.conflicts(state, alloc.job)
         ):
             return "; ".join(clashes)
-    task_ids = [task.status.task_id for task in plan.tasks]
-    reason = framework_tasks.refusal(state, plan.tasks[0].framework, task_ids)
-    return reason or quotas.over(state, plan)
+    for refusal in state.schema.hooks.launch_refusals:
+        if reason := refusal(state, plan):
+            return reason
+    return quotas.over(state, plan)
 
 
 def _launch(tx: Transaction, plan: Plan) -> str:
@@ -53,7 +46,8 @@ def _launch(tx: Transaction, plan: Plan) -> str:
     for task, alloc in zip(plan.tasks, plan.placements, strict=True):
         assert alloc.job is not None
         tx.put(schema.ALLOCS, alloc.id, _new(tx, alloc, jobs.register(tx, alloc.job), None))
-        framework_tasks.add(tx, task)
+        for hook in tx.schema.hooks.on_launch:
+            hook(tx, task)
     evals.upsert(tx, plan.evaluations)
     return ""
 

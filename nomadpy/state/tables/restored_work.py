@@ -16,7 +16,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.table import values
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import periodic, runs, warm_runs
+from nomadpy.state.tables import periodic, runs
 from nomadpy.state.tables.restore_mode import STOPPED_BY_RESTORE
 
 SINCE_FORMAT = 16
@@ -82,7 +82,7 @@ def _is_idle(state: Snapshot, row: StoredRun) -> bool:
     """Whether the run would start afresh. Otherwise, its node reports what has become of it."""
     run = row.run
     if row.warm is not None:
-        return not row.warm.worker or warm_runs.is_lost(state, row.warm.worker)
+        return not row.warm.worker or runs.is_worker_lost(state, row.warm.worker)
     job = state.job(run.namespace, run.run_job_id)
     if job is None or job.stop or _may_be_a_worker(job):
         return False

@@ -15,6 +15,7 @@ from nomadpy.models.jobs.run_files import (
     AllocResult,
     ReportedResult,
     RunBlob,
+    RunFile,
     TaskOutput,
     job_account,
 )
@@ -203,3 +204,12 @@ def delete_namespace(tx: Transaction, namespace: str) -> None:
     """Delete a namespace's blobs."""
     for row in list(between(tx.rows(RUN_BLOBS), (namespace, ""), (namespace, LAST_CHARACTER))):
         tx.delete(RUN_BLOBS, (namespace, row.digest))
+
+
+def check_inputs(tx: Transaction, namespace: str, inputs: Iterable[RunFile]) -> None:
+    """Raise ConflictError if one of a new run's inputs has been deleted."""
+    for file in inputs:
+        if file.size and tx.rows(RUN_BLOBS).get((namespace, file.digest)) is None:
+            raise ConflictError(
+                f"the input {file.name!r} is no longer stored; start a new run with it"
+            )

@@ -4,13 +4,13 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from nomadpy.models.cluster.alerts import RUNS_CHANNEL, ScopedName, StoredChannel
+from nomadpy.models.cluster.alerts import ScopedName
 from nomadpy.models.jobs.run import QUEUE_FORMAT, Run, RunNotice
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.table import ordered
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALERT_CHANNELS, RUN_NOTICES
+from nomadpy.state.schema import RUN_NOTICES
 
 
 def enqueue(tx: Transaction, run: Run, channel: str, size: int = 0) -> None:
@@ -19,12 +19,6 @@ def enqueue(tx: Transaction, run: Run, channel: str, size: int = 0) -> None:
     if tx.log_format() >= QUEUE_FORMAT:
         notice = replace(notice, job_id=run.job_id, size=size)
     tx.put(RUN_NOTICES, run.id, notice)
-
-
-def channel_of(reads: Reads, key: ScopedName) -> StoredChannel | None:
-    """Return the channel if it exists and accepts results."""
-    channel = reads.rows(ALERT_CHANNELS).get(key)
-    return channel if channel is not None and channel.type == RUNS_CHANNEL else None
 
 
 def pending(reads: Reads, channel: ScopedName) -> Span[RunNotice]:

@@ -13,6 +13,7 @@ from nomadpy.hcl.durations import format_duration
 from nomadpy.jobspec.children import is_parent, run_owner
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.run_results import Evidence, with_result
+from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.job import Job
@@ -268,3 +269,12 @@ def retryable(reads: Reads, run_id: str) -> StoredRun:
             f"run {run_id} was already retried; its next attempt is run {later.run.id}"
         )
     return row
+
+
+def is_worker_lost(reads: Reads, alloc_id: str) -> bool:
+    """Whether no result can be expected from a worker's allocation."""
+    alloc = reads.alloc(alloc_id)
+    if alloc is None or client_terminal(alloc) or alloc.client_status == "unknown":
+        return True
+    node = reads.node(alloc.node_id)
+    return node is None or node.status in ("down", "disconnected")

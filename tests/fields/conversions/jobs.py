@@ -22,6 +22,7 @@ from nomadpy.agent.services.registrations import registration_of
 from nomadpy.agent.task_env import TaskEnvironment
 from nomadpy.agent.template.definitions import definitions
 from nomadpy.agent.template.settings import TemplateSettings
+from nomadpy.feature_state.network.proxied_services import _proxied
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.jobspec.dependencies import target_of
 from nomadpy.jobspec.multiregion import regional_copy
@@ -67,7 +68,6 @@ from nomadpy.server.storage.csi.controller import fs_type_of
 from nomadpy.server.storage.volume_operations.progress import next_backup_ns
 from nomadpy.server.storage.volume_operations.runner import VolumeOperations
 from nomadpy.state.engine.store import StateStore
-from nomadpy.state.tables.proxies import _proxied
 from tests.fields.conversions import converts, first_call
 from tests.fields.conversions.drivers import PATHS
 

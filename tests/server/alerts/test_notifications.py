@@ -6,7 +6,9 @@ import random
 import msgspec
 import pytest
 
-from nomadpy.fsm.commands import JobPolicyUpsert, NamespaceDelete, NamespaceUpsert
+from nomadpy.feature_state.alerts import ALERT_CHANNELS, ALERT_NOTICES, ALERT_SILENCES
+from nomadpy.feature_state.job_policies import JobPolicyUpsert
+from nomadpy.fsm.commands import NamespaceDelete, NamespaceUpsert
 from nomadpy.models import calls
 from nomadpy.models.access.job_policy import SentinelPolicy
 from nomadpy.models.access.namespace import Namespace
@@ -18,7 +20,6 @@ from nomadpy.rpc.methods import events, host_volumes, jobs, keyring, nodes, over
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
 from nomadpy.server.alerts.channel_rules import reach_of
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERT_CHANNELS, ALERT_NOTICES, ALERT_SILENCES
 from tests.support.server.acl_world import managed
 from tests.support.server.alert_world import Outbox, advance_clocks, alerts, obey, silence
 from tests.support.server.server_world import SECOND, job, rolling, running

@@ -17,7 +17,7 @@ from nomadpy.cli.registry import find
 from nomadpy.config.load import load_text
 from nomadpy.daemon.diagnostics.alerts import HostChecks
 from nomadpy.daemon.gauges.alerts import AlertGauges
-from nomadpy.fsm.commands import ImagePush, ImageUpdate
+from nomadpy.feature_state.images import IMAGES, ImagePush, ImageUpdate
 from nomadpy.models import calls
 from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.models.cluster.alerts import KINDS
@@ -51,7 +51,6 @@ from nomadpy.server.kernel.problems import SECOND
 from nomadpy.server.kernel.settings import SnapshotSettings
 from nomadpy.server.storage import growth
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import IMAGES
 from nomadpy.state.tables import run_limits
 from tests.support import waiting
 from tests.support.server import release_site, release_world, run_world

@@ -7,36 +7,40 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nomadpy.feature_state.auth_methods import ACLAuthMethodUpsert, ACLBindingRuleUpsert
+from nomadpy.feature_state.backups import BackupRecordsUpdate
+from nomadpy.feature_state.catalog.commands import CatalogRegister
+from nomadpy.feature_state.csi import CSIAttachmentSet, CSIVolumeSet
+from nomadpy.feature_state.frameworks.commands import FrameworkRoleUpsert, FrameworkUpsert
+from nomadpy.feature_state.images import ImagePush
+from nomadpy.feature_state.job_policies import JobPolicyUpsert
+from nomadpy.feature_state.kv.commands import KVApply, SessionCreate, SessionInvalidate
+from nomadpy.feature_state.network.commands import AllocAddressBind, ClusterNetworkSet, SubnetClaim
+from nomadpy.feature_state.node_pool_scaling.state import PoolScalingSet
+from nomadpy.feature_state.recommendations import RecommendationUpsert, UsageRecord
+from nomadpy.feature_state.regions import RegionServersSet, Replicate
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.feature_state.releases.commands import ReleaseStage, ReleaseWrite, StackMigrate
+from nomadpy.feature_state.run_blobs import RunBlobsStore
+from nomadpy.feature_state.service_faults import ServiceFaultSet
+from nomadpy.feature_state.volume_operations.commands import VolumeReplicasWrite
+from nomadpy.feature_state.warm_runs import WorkersReport
+from nomadpy.feature_state.web_certificates import WebCertificatesWrite
 from nomadpy.fsm.commands import (
-    ACLAuthMethodUpsert,
-    ACLBindingRuleUpsert,
     ACLBootstrap,
     ACLPolicyUpsert,
     ACLRoleUpsert,
     AgentCertificatesUpsert,
-    AllocAddressBind,
-    BackupRecordsUpdate,
-    CatalogRegister,
     CertificatesRevoke,
     ClusterMetadataSet,
-    ClusterNetworkSet,
     ClusterSettingsWrite,
-    CSIAttachmentSet,
-    CSIVolumeSet,
-    FrameworkRoleUpsert,
-    FrameworkUpsert,
     HostVolumeUpsert,
-    ImagePush,
     JobDeregister,
     JobHealthUpdate,
-    JobPolicyUpsert,
     JobRegister,
     JobScale,
     JoinTokenUpsert,
     JoinTokenUse,
-    KVApply,
     LeaseSet,
     LogFormatSet,
     NamespaceUpsert,
@@ -44,27 +48,14 @@ from nomadpy.fsm.commands import (
     NodeRegister,
     OneTimeTokenUpsert,
     PlanResults,
-    PoolScalingSet,
     QuotaUpsert,
-    RecommendationUpsert,
-    RegionServersSet,
-    Replicate,
     RootKeyUpsert,
-    RunBlobsStore,
     RunsArchive,
     RunsDelete,
     RunSegmentsDelete,
     SchedulerConfigSet,
-    ServiceFaultSet,
     ServiceReport,
-    SessionCreate,
-    SessionInvalidate,
-    SubnetClaim,
-    UsageRecord,
     VariableLock,
-    VolumeReplicasWrite,
-    WebCertificatesWrite,
-    WorkersReport,
 )
 from nomadpy.models.access.acl import JobACL, OneTimeToken, Policy, Role, RolePolicy, Token
 from nomadpy.models.access.auth_method import AuthMethod, AuthMethodConfig, BindingRule

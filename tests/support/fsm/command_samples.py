@@ -6,6 +6,59 @@ field's default.
 
 from pathlib import Path
 
+from nomadpy.feature_state.alerts import (
+    AlertChannelSet,
+    AlertDelivery,
+    AlertNoticesUpdate,
+    AlertSilenceSet,
+    AlertsUpdate,
+    RunNoticesSent,
+)
+from nomadpy.feature_state.auth_methods import (
+    ACLAuthMethodDelete,
+    ACLAuthMethodUpsert,
+    ACLBindingRuleDelete,
+    ACLBindingRuleUpsert,
+)
+from nomadpy.feature_state.backups import BackupRecordsUpdate
+from nomadpy.feature_state.catalog.commands import (
+    CatalogCheckUpdate,
+    CatalogDeregister,
+    CatalogRegister,
+)
+from nomadpy.feature_state.csi import CSIAttachmentSet, CSIVolumeDelete, CSIVolumeSet
+from nomadpy.feature_state.frameworks.commands import (
+    ExecutorLaunch,
+    ExecutorReport,
+    FrameworkAcknowledge,
+    FrameworkDelete,
+    FrameworkKill,
+    FrameworkRoleDelete,
+    FrameworkRoleUpsert,
+    FrameworkUpsert,
+)
+from nomadpy.feature_state.images import ImageDelete, ImagePush, ImageUpdate
+from nomadpy.feature_state.job_policies import JobPolicyDelete, JobPolicyUpsert
+from nomadpy.feature_state.kv.commands import (
+    KVApply,
+    KVReseal,
+    LockDelayEnd,
+    SessionCreate,
+    SessionInvalidate,
+)
+from nomadpy.feature_state.network.commands import (
+    AllocAddressBind,
+    ClusterNetworkSet,
+    SubnetClaim,
+    SubnetRelease,
+)
+from nomadpy.feature_state.node_pool_scaling.state import PoolScalingSet
+from nomadpy.feature_state.recommendations import (
+    RecommendationDelete,
+    RecommendationUpsert,
+    UsageRecord,
+)
+from nomadpy.feature_state.regions import RegionServersSet, Replicate
 from nomadpy.feature_state.releases.commands import (
     ReleasesDelete,
     ReleaseStage,
@@ -14,6 +67,16 @@ from nomadpy.feature_state.releases.commands import (
     StackDelete,
     StackMigrate,
 )
+from nomadpy.feature_state.run_blobs import RunBlobsDelete, RunBlobsMove, RunBlobsStore
+from nomadpy.feature_state.service_faults import ServiceFaultSet
+from nomadpy.feature_state.volume_operations.commands import (
+    HostVolumeOperationSet,
+    HostVolumeOperationsSet,
+    VolumeReplicasWrite,
+    VolumeReplicationSet,
+)
+from nomadpy.feature_state.warm_runs import WarmQueueAdvance, WarmRunStart, WorkersReport
+from nomadpy.feature_state.web_certificates import WebCertificatesWrite
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.codec import encode_entry
 from nomadpy.fsm.packing import pack
@@ -106,16 +169,16 @@ _NOTICE = Notice(
     time=1,
 )
 ALERT_COMMANDS = [
-    c.AlertsUpdate(changes=[("a1", _ALERT), ("a2", None)]),
-    c.AlertChannelSet(
+    AlertsUpdate(changes=[("a1", _ALERT), ("a2", None)]),
+    AlertChannelSet(
         key=("*", "ops"),
         channel=StoredChannel(
             namespace="*", name="ops", type="webhook", scheme="https", sealed=_SEALED
         ),
     ),
-    c.AlertNoticesUpdate(changes=[(_NOTICE.key, _NOTICE)]),
-    c.AlertDelivery(channel=("*", "ops"), revisions={"i1": 1}),
-    c.AlertSilenceSet(
+    AlertNoticesUpdate(changes=[(_NOTICE.key, _NOTICE)]),
+    AlertDelivery(channel=("*", "ops"), revisions={"i1": 1}),
+    AlertSilenceSet(
         key=("*", "s1"), silence=AlertSilence(id="s1", namespace="*", subject="*", end_time=2)
     ),
 ]
@@ -310,7 +373,7 @@ COMMANDS: list[c.Command] = [
         token=OneTimeToken(one_time_secret_id="s2", accessor_id="t1", expires_ns=9)
     ),
     c.OneTimeTokenDelete(secret_id="s2"),
-    c.ACLAuthMethodUpsert(
+    ACLAuthMethodUpsert(
         methods=[
             AuthMethod(
                 name="sso",
@@ -359,8 +422,8 @@ COMMANDS: list[c.Command] = [
             )
         ]
     ),
-    c.ACLAuthMethodDelete(names=["sso"]),
-    c.ACLBindingRuleUpsert(
+    ACLAuthMethodDelete(names=["sso"]),
+    ACLBindingRuleUpsert(
         rules=[
             BindingRule(
                 id="b1",
@@ -373,7 +436,7 @@ COMMANDS: list[c.Command] = [
             )
         ]
     ),
-    c.ACLBindingRuleDelete(ids=["b1"]),
+    ACLBindingRuleDelete(ids=["b1"]),
     c.NamespaceUpsert(
         namespaces=[
             Namespace(
@@ -462,13 +525,13 @@ COMMANDS: list[c.Command] = [
     ),
     c.JoinTokenDelete(id="j1"),
     c.JoinTokenUse(id="j1", role="client", machine="m2"),
-    c.FrameworkUpsert(
+    FrameworkUpsert(
         framework=Framework(
             id="spark", namespace="default", role="default", task_size=Size(1, 2, 3)
         )
     ),
-    c.FrameworkDelete(key=("default", "spark"), reason="torn down"),
-    c.FrameworkRoleUpsert(
+    FrameworkDelete(key=("default", "spark"), reason="torn down"),
+    FrameworkRoleUpsert(
         role=FrameworkRole(
             name="data",
             weight=2.0,
@@ -476,27 +539,27 @@ COMMANDS: list[c.Command] = [
             reservations=[Reservation(node_id="n1", resources=Size(1, 2, 3))],
         )
     ),
-    c.FrameworkRoleDelete(name="data"),
-    c.FrameworkKill(key=("default", "spark"), task_id="t1"),
-    c.FrameworkAcknowledge(key=("default", "spark"), sequences={"t1": 7}),
-    c.ExecutorLaunch(key=("default", "spark"), executor_id="e1", tasks={"t1": "data"}),
-    c.ExecutorReport(
+    FrameworkRoleDelete(name="data"),
+    FrameworkKill(key=("default", "spark"), task_id="t1"),
+    FrameworkAcknowledge(key=("default", "spark"), sequences={"t1": 7}),
+    ExecutorLaunch(key=("default", "spark"), executor_id="e1", tasks={"t1": "data"}),
+    ExecutorReport(
         key=("default", "spark"), status=TaskStatus(task_id="t1", state="finished", alloc_id="a1")
     ),
-    c.JobPolicyUpsert(policy=SentinelPolicy(name="low", policy="job.Priority < 70")),
-    c.JobPolicyDelete(name="low"),
-    c.RegionServersSet(
+    JobPolicyUpsert(policy=SentinelPolicy(name="low", policy="job.Priority < 70")),
+    JobPolicyDelete(name="low"),
+    RegionServersSet(
         region="west",
         servers=[
             RegionServer(id="s1", name="one", datacenter="dc1", rpc="10.0.0.1:4647", version="1")
         ],
     ),
-    c.Replicate(
+    Replicate(
         source="cluster",
         rows=SharedRows(acl_policies=[Policy(name="copied")]),
         dropped=[("namespaces", "old")],
     ),
-    c.RecommendationUpsert(
+    RecommendationUpsert(
         recommendation=Recommendation(
             id="r1",
             namespace="default",
@@ -507,8 +570,8 @@ COMMANDS: list[c.Command] = [
             value=57,
         )
     ),
-    c.RecommendationDelete(ids=["r1"]),
-    c.UsageRecord(
+    RecommendationDelete(ids=["r1"]),
+    UsageRecord(
         usages=[
             Usage(
                 target=("default", "web", "group", "task", "CPU"),
@@ -518,7 +581,7 @@ COMMANDS: list[c.Command] = [
             )
         ]
     ),
-    c.PoolScalingSet(scaling=PoolScaling(pool="gpu", addition=NodeAddition(id="q1", count=2))),
+    PoolScalingSet(scaling=PoolScaling(pool="gpu", addition=NodeAddition(id="q1", count=2))),
     c.AgentCertificatesUpsert(
         seen=[
             AgentCertificate(
@@ -560,7 +623,7 @@ COMMANDS: list[c.Command] = [
         max_backlog=10,
     ),
     c.HealthNotificationsDelivered(through=4),
-    c.KVApply(
+    KVApply(
         namespace="default",
         operations=[
             SealedOperation(
@@ -575,8 +638,8 @@ COMMANDS: list[c.Command] = [
         ],
         transaction=True,
     ),
-    c.KVReseal(entries=[c.Resealed("default", "a", b"o" * 12, Sealed("key-2", b"n" * 12, b"new"))]),
-    c.SessionCreate(
+    KVReseal(entries=[c.Resealed("default", "a", b"o" * 12, Sealed("key-2", b"n" * 12, b"new"))]),
+    SessionCreate(
         session=Session(
             id="session-1",
             namespace="default",
@@ -591,9 +654,9 @@ COMMANDS: list[c.Command] = [
             service_checks=("service:db",),
         )
     ),
-    c.SessionInvalidate(sessions=[("default", "session-1")]),
-    c.LockDelayEnd(delays=[("default", "service/db/leader", 9)]),
-    c.CatalogRegister(
+    SessionInvalidate(sessions=[("default", "session-1")]),
+    LockDelayEnd(delays=[("default", "service/db/leader", 9)]),
+    CatalogRegister(
         change=Registration(
             namespace="default",
             node="rds",
@@ -614,18 +677,18 @@ COMMANDS: list[c.Command] = [
         ),
         permitted=["db"],
     ),
-    c.CatalogDeregister(
+    CatalogDeregister(
         change=Removal(namespace="default", node="rds", service_id="db1"),
         permitted=["db"],
         if_critical="service:db1",
     ),
-    c.CatalogCheckUpdate(
+    CatalogCheckUpdate(
         namespace="default", node="rds", check_id="service:db1", status="passing", output="ok"
     ),
-    c.ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
-    c.SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
-    c.SubnetRelease(subnets=[]),
-    c.WebCertificatesWrite(
+    ClusterNetworkSet(config=ClusterNetwork(enabled=True, allow_unencrypted=True), cas=0),
+    SubnetClaim(node_id="n1", endpoint=Endpoint(address="192.0.2.1", vxlan=True)),
+    SubnetRelease(subnets=[]),
+    WebCertificatesWrite(
         rows=[
             StoredCertificate(
                 namespace="default",
@@ -647,8 +710,8 @@ COMMANDS: list[c.Command] = [
         ],
         deleted=[("default", "cluster", "old.example.org")],
     ),
-    c.AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"),
-    c.CSIVolumeSet(
+    AllocAddressBind(node_id="n1", alloc_id="a1", address="10.160.0.2"),
+    CSIVolumeSet(
         volume=StoredVolume(
             namespace="default",
             id="db",
@@ -661,8 +724,8 @@ COMMANDS: list[c.Command] = [
             ],
         )
     ),
-    c.CSIVolumeDelete(namespace="default", volume_id="db", force=True),
-    c.CSIAttachmentSet(
+    CSIVolumeDelete(namespace="default", volume_id="db", force=True),
+    CSIAttachmentSet(
         attachment=Attachment(
             namespace="default",
             volume_id="db",
@@ -684,7 +747,7 @@ COMMANDS: list[c.Command] = [
             publish_context={"device": "/dev/xvdb"},
         )
     ),
-    c.HostVolumeOperationSet(
+    HostVolumeOperationSet(
         namespace="default",
         id="v1",
         before=None,
@@ -695,7 +758,7 @@ COMMANDS: list[c.Command] = [
         host_path="/volumes/v1",
         capacity_bytes=1,
     ),
-    c.ImagePush(
+    ImagePush(
         image=Image(
             namespace="default",
             name="web",
@@ -705,14 +768,14 @@ COMMANDS: list[c.Command] = [
         ),
         limit_bytes=4,
     ),
-    c.ImageUpdate(
+    ImageUpdate(
         key=("default", "web", "sha256:c"),
         create_index=1,
         added="n1",
         removed=["n2"],
         unused_since=0,
     ),
-    c.ImageDelete(key=("default", "web", "sha256:c"), modify_index=2),
+    ImageDelete(key=("default", "web", "sha256:c"), modify_index=2),
     c.LeaseSet(
         alloc_id="a1",
         lease=Lease(
@@ -726,9 +789,9 @@ COMMANDS: list[c.Command] = [
     c.ClusterSettingsWrite(rows=[StoredSetting(name="acme.accept_terms", value="true")]),
     c.NodeSuspicion(suspect={"n1": True}),
     *sorted(ALERT_COMMANDS, key=lambda command: command.__struct_config__.tag),
-    c.HostVolumeOperationsSet(
+    HostVolumeOperationsSet(
         changes=[
-            c.HostVolumeOperationSet(
+            HostVolumeOperationSet(
                 namespace="default",
                 id="v1",
                 before=None,
@@ -744,9 +807,9 @@ COMMANDS: list[c.Command] = [
             )
         ]
     ),
-    c.VolumeReplicationSet(namespace="default", policies={"v1": ReplicationPolicy()}),
-    c.VolumeReplicasWrite(added=[VolumeReplica(namespace="default", volume_id="v1", node_id="n2")]),
-    c.BackupRecordsUpdate(
+    VolumeReplicationSet(namespace="default", policies={"v1": ReplicationPolicy()}),
+    VolumeReplicasWrite(added=[VolumeReplica(namespace="default", volume_id="v1", node_id="n2")]),
+    BackupRecordsUpdate(
         changes=[
             (
                 ("state", "", ""),
@@ -755,7 +818,7 @@ COMMANDS: list[c.Command] = [
             (("volume", "default", "v1"), None),
         ]
     ),
-    c.ServiceFaultSet(
+    ServiceFaultSet(
         row=StoredFault(
             status=ServiceFault(id="f1", namespace="default", fault="cut", job="web"),
             node_ids=("n1",),
@@ -772,8 +835,8 @@ COMMANDS: list[c.Command] = [
     ),
     c.RunCancel(run_id="r1", evaluation=evaluation("e9")),
     c.RunsDelete(run_ids=["r1"], clock_ns=600),
-    c.RunNoticesSent(channel=("default", "app"), delivered=["r1"], failed="r2", error="timed out"),
-    c.RunBlobsStore(
+    RunNoticesSent(channel=("default", "app"), delivered=["r1"], failed="r2", error="timed out"),
+    RunBlobsStore(
         namespace="default",
         blobs=[Blob(digest="sha256:c", size=3)],
         nodes=["n1"],
@@ -781,8 +844,8 @@ COMMANDS: list[c.Command] = [
         alloc_id="a1",
         is_stdout=True,
     ),
-    c.RunBlobsMove(namespace="default", digests=["sha256:c"], nodes=["n1", "n2"]),
-    c.RunBlobsDelete(keys=[("default", "sha256:c")], unused_index=2),
+    RunBlobsMove(namespace="default", digests=["sha256:c"], nodes=["n1", "n2"]),
+    RunBlobsDelete(keys=[("default", "sha256:c")], unused_index=2),
     ReleaseWrite(
         row=StoredRelease(
             release=StackRelease(
@@ -800,7 +863,7 @@ COMMANDS: list[c.Command] = [
     c.RunsCancel(
         run_ids=["r1"], evaluations={"r1": evaluation("e9")}, only_queued=True, missed_start=True
     ),
-    c.WarmRunStart(
+    WarmRunStart(
         run_id="r2",
         job=("default", "web"),
         group="group",
@@ -811,7 +874,7 @@ COMMANDS: list[c.Command] = [
         fingerprint="f",
         size=4000,
     ),
-    c.WorkersReport(
+    WorkersReport(
         node_id="n1",
         updates=[
             WorkerUpdate(alloc_id="w1", session="s1", availability="ready"),
@@ -822,7 +885,7 @@ COMMANDS: list[c.Command] = [
             ),
         ],
     ),
-    c.WarmQueueAdvance(job=("default", "web"), resumed={"r2": 1}),
+    WarmQueueAdvance(job=("default", "web"), resumed={"r2": 1}),
     c.RunsArchive(segments=[b"compressed runs"], oversized=["r2"]),
     c.RunSegmentCompact(number=512, erased=(0, 7), data=b"compressed runs"),
     c.RunSegmentsDelete(numbers=[512, 513]),

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+from nomadpy.feature_state.warm_runs import WarmRunStart, WorkersReport
 from nomadpy.fsm import commands
 from nomadpy.models.jobs.job import ParameterizedJobConfig
 from nomadpy.models.jobs.run import RunPolicy, RunRequest, WarmRun, Workers
@@ -48,17 +49,15 @@ def add_job(key: JobKey, **policy: Any) -> list[commands.Command]:
         commands.PlanResults(
             plans=[plan(worker, job=JobRef(namespace=namespace, job_id=child.id, version=0))]
         ),
-        commands.WorkersReport(node_id=NODE_ID, updates=[ready]),
+        WorkersReport(node_id=NODE_ID, updates=[ready]),
     ]
 
 
-def start(key: JobKey, run_id: str, **fields: Any) -> commands.WarmRunStart:
+def start(key: JobKey, run_id: str, **fields: Any) -> WarmRunStart:
     """Return the command that starts a run."""
     fields = {"request": RunRequest(), "fingerprint": "f", "size": 4000, **fields}
     warm = WarmRun(task="task", job_index=1)
-    return commands.WarmRunStart(
-        run_id=run_id, job=key, group="group", priority=50, warm=warm, **fields
-    )
+    return WarmRunStart(run_id=run_id, job=key, group="group", priority=50, warm=warm, **fields)
 
 
 def outcome(
@@ -70,9 +69,9 @@ def outcome(
     return WorkerUpdate(alloc_id=_worker_id(key), session=_SESSION, outcome=ended)
 
 
-def report(*updates: WorkerUpdate) -> commands.WorkersReport:
+def report(*updates: WorkerUpdate) -> WorkersReport:
     """Return the command that records outcomes."""
-    return commands.WorkersReport(node_id=NODE_ID, updates=list(updates))
+    return WorkersReport(node_id=NODE_ID, updates=list(updates))
 
 
 def upkeep(state: Snapshot) -> Iterator[commands.Command]:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models.cluster.alerts import (
     AlertChannelSpec,
     AlertSilenceSpec,
@@ -12,7 +13,6 @@ from nomadpy.models.cluster.alerts import (
 from nomadpy.models.envelope import WriteOptions
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 from tests.support.server.server_world import SECOND, body
 
 

@@ -6,6 +6,7 @@ import itertools
 import random
 
 from nomadpy.agent.ingress.requests.history import RequestHistory
+from nomadpy.feature_state.network.proxied_services import direct_instances
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.calls import ServiceReport
@@ -17,7 +18,6 @@ from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import releases, requests, service_registrations
 from nomadpy.server.networking.ingress.route_table import claimed_routes, with_instances
 from nomadpy.server.workloads.deployments.progress import is_healthy
-from nomadpy.state.tables.proxies import direct_instances
 from tests.support.server.release_cases import WARM_UP_S, Visit
 from tests.support.server.release_world import OVERLAPS, service, stack
 from tests.support.server.server_world import SECOND

@@ -13,6 +13,14 @@ import msgspec
 
 from nomadpy.daemon.main import main
 from nomadpy.daemon.process import Node
+from nomadpy.feature_state.backups import BackupRecordsUpdate
+from nomadpy.feature_state.node_pool_scaling.state import PoolScalingSet
+from nomadpy.feature_state.recommendations import UsageRecord
+from nomadpy.feature_state.regions import RegionServersSet, Replicate
+from nomadpy.feature_state.volume_operations.commands import (
+    VolumeReplicasWrite,
+    VolumeReplicationSet,
+)
 from nomadpy.fsm import commands
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.autoscaling.pool_scaling import PoolScaling
@@ -47,10 +55,10 @@ def _leader_commands():
     usage = Usage(target=("default", "live", "app", "main", "CPU"), lowest=3, weights=(0.5, 2.0))
     certificate = AgentCertificate(id=_ID, role="client", key="ab", keys={"ab": _LATER_NS})
     return [
-        commands.RegionServersSet(region="west", servers=[server]),
-        commands.Replicate(source=_ID, rows=SharedRows(namespaces=[Namespace(name="copied")])),
-        commands.PoolScalingSet(scaling=PoolScaling(pool="batch", add_after=_LATER_NS)),
-        commands.UsageRecord(usages=[usage]),
+        RegionServersSet(region="west", servers=[server]),
+        Replicate(source=_ID, rows=SharedRows(namespaces=[Namespace(name="copied")])),
+        PoolScalingSet(scaling=PoolScaling(pool="batch", add_after=_LATER_NS)),
+        UsageRecord(usages=[usage]),
         commands.AgentCertificatesUpsert(seen=[certificate]),
         commands.RunsDelete(run_ids=[], clock_ns=RETENTION_TICK_NS),
     ]
@@ -66,7 +74,7 @@ async def _protect_volume(server):
 
     propose, volume_id = server.server.core.propose, volume().id
     policies = {volume_id: ReplicationPolicy()}
-    await propose(commands.VolumeReplicationSet(namespace="default", policies=policies))
+    await propose(VolumeReplicationSet(namespace="default", policies=policies))
     epoch = volume().epoch
     generation = ReplicaGeneration(id=_ID, epoch=epoch, time=_LATER_NS, size_bytes=4096)
     replica = VolumeReplica(
@@ -74,10 +82,8 @@ async def _protect_volume(server):
     )
     test = RestoreTest(time=_LATER_NS, passed_time=_LATER_NS, downloaded_bytes=4096)
     backup = BackupRecord(kind="volume", namespace="default", id=volume_id, name="kept", test=test)
-    await propose(commands.VolumeReplicasWrite(added=[replica]))
-    await propose(
-        commands.BackupRecordsUpdate(changes=[(("volume", "default", volume_id), backup)])
-    )
+    await propose(VolumeReplicasWrite(added=[replica]))
+    await propose(BackupRecordsUpdate(changes=[(("volume", "default", volume_id), backup)]))
 
 
 async def _archive_runs(server):

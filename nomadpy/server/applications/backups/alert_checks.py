@@ -1,5 +1,7 @@
 """Find the problems that put data at risk: missing backups and full volumes. Pure."""
 
+from nomadpy.feature_state.backups import BACKUP_RECORDS
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.models.gotime import to_ns
 from nomadpy.models.images import BACKUP_RENEWAL_NS
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -20,7 +22,6 @@ from nomadpy.server.storage.host_volumes.rules import backup_problem
 from nomadpy.server.storage.volume_operations import schedule
 from nomadpy.server.storage.volume_operations.progress import CANCELED
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import BACKUP_RECORDS, IMAGES
 from nomadpy.state.tables.restore_mode import fence_of
 
 _REPOSITORY = "backup repository"

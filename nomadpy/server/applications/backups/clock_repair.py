@@ -4,6 +4,8 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.backups import BACKUP_RECORDS
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.runtime.event_loop.clock_jumps import is_future
 from nomadpy.server.kernel.core import Core
@@ -11,7 +13,7 @@ from nomadpy.server.storage.backup_policy import policy_of, policy_row
 from nomadpy.state import schema
 from nomadpy.state.tables.cluster_settings import settings_index
 
-BACKUP_TABLES = (schema.BACKUP_RECORDS, schema.HOST_VOLUMES, schema.IMAGES)
+BACKUP_TABLES = (BACKUP_RECORDS, schema.HOST_VOLUMES, IMAGES)
 
 
 async def repair_policy(core: Core, repaired_tables: Collection[str]) -> None:

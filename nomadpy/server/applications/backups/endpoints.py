@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from nomadpy.backups import layout
 from nomadpy.backups.access import check_storage
 from nomadpy.config.integrations.cluster_settings import REPOSITORY
+from nomadpy.feature_state.backups import BACKUP_RECORDS
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.fsm.commands import ClockRewind, ClusterSettingsWrite
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
@@ -56,7 +58,7 @@ from nomadpy.server.storage.backup_policy import (
     policy_row,
 )
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS, HOST_VOLUMES, IMAGES
+from nomadpy.state.schema import CLUSTER_SETTINGS, HOST_VOLUMES
 from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.restore_mode import (
     are_backups_read_only,

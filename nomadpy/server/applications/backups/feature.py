@@ -3,6 +3,8 @@
 from functools import partial
 
 from nomadpy.backups.keys import state_keys
+from nomadpy.feature_state.backups import BACKUP_RECORDS
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.server.applications.backups import alert_checks
 from nomadpy.server.applications.backups.access_recorder import AccessRecorder
 from nomadpy.server.applications.backups.clock_repair import repair_policy
@@ -40,8 +42,8 @@ def register(server: CoreServer) -> BackupKeeper:
         {
             alert_checks.snapshots: None,
             alert_checks.volumes: schema.HOST_VOLUMES,
-            alert_checks.restore_tests: schema.BACKUP_RECORDS,
-            alert_checks.images: schema.IMAGES,
+            alert_checks.restore_tests: BACKUP_RECORDS,
+            alert_checks.images: IMAGES,
         }
     )
     return keeper

@@ -7,6 +7,9 @@ from msgspec.structs import replace
 
 from nomadpy.backups.layout import POSTGRES, for_keys
 from nomadpy.backups.retention import DAY
+from nomadpy.feature_state.alerts import ALERTS
+from nomadpy.feature_state.backups import BACKUP_RECORDS
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.jobspec.data_mounts import unmanaged_data
 from nomadpy.models.cluster.backups import (
     BUCKET_OUTAGE,
@@ -38,7 +41,7 @@ from nomadpy.server.storage.images.releases import Origin, service_images
 from nomadpy.server.storage.volume_operations import schedule
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS, BACKUP_RECORDS, CSI_VOLUMES, IMAGES
+from nomadpy.state.schema import CSI_VOLUMES
 from nomadpy.state.tables.restore_mode import fence_reason
 from nomadpy.state.tables.trust import trusted_cas
 

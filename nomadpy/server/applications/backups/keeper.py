@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import BackupRecordsUpdate
+from nomadpy.feature_state.backups import BACKUP_RECORDS, BackupRecordsUpdate
 from nomadpy.models.cluster.backup_calls import TaskResult
 from nomadpy.models.cluster.backups import BackupItem, ClusterBackupPolicy
 from nomadpy.models.images import ImageKey
@@ -31,7 +31,7 @@ from nomadpy.server.storage.backup_policy import policy_of
 from nomadpy.server.storage.images.releases import Origin
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import BACKUP_RECORDS, CLUSTER_SETTINGS
+from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables.restore_mode import fence_reason
 
 if TYPE_CHECKING:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from nomadpy.backups import layout
 from nomadpy.backups.signed_requests import DIGEST
+from nomadpy.feature_state.images import in_namespace
 from nomadpy.models.cluster.backup_calls import ListingTicket, RepositoryName, RepositoryRequest
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import COPY_SOURCE
@@ -14,7 +15,6 @@ from nomadpy.server.applications.backups.secrets import Secrets
 from nomadpy.server.storage.blob_store import storage_nodes
 from nomadpy.server.storage.images.decide import ready_nodes
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.images import in_namespace
 from nomadpy.state.tables.restore_mode import are_backups_read_only
 
 _FILE_ID = re.compile(r"[0-9a-f]{64}")

@@ -5,6 +5,7 @@ import contextlib
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.images import in_namespace
 from nomadpy.models.cluster.backup_calls import BackupTask, MemberReport, TaskResult
 from nomadpy.models.cluster.backups import BackupItem
 from nomadpy.rpc.caller import Caller
@@ -18,7 +19,6 @@ from nomadpy.server.storage.backup_policy import (
     policy_of,
 )
 from nomadpy.server.storage.host_volumes.rules import backup_problem
-from nomadpy.state.tables.images import in_namespace
 
 CALL_TIMEOUT_S = 30.0
 ATTEMPTS = 3

@@ -2,7 +2,8 @@
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import AlertSilenceSet
+from nomadpy.feature_state.alerts import ALERT_SILENCES, AlertSilenceSet
+from nomadpy.feature_state.service_faults import SERVICE_FAULTS
 from nomadpy.models import calls
 from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.calls.service_faults import ServiceFaultWrite
@@ -29,7 +30,7 @@ from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.storage.volume_replicas.failover import max_age_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
-from nomadpy.state.schema import ALERT_SILENCES, ALLOCS, CLUSTER_SETTINGS, SERVICE_FAULTS
+from nomadpy.state.schema import ALLOCS, CLUSTER_SETTINGS
 
 log = logs.get(__name__)
 

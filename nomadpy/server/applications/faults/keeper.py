@@ -5,7 +5,7 @@ import weakref
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import ServiceFaultSet
+from nomadpy.feature_state.service_faults import SERVICE_FAULTS, ServiceFaultSet
 from nomadpy.models.calls.service_faults import ServiceFaultOrder, ServiceFaultProgress
 from nomadpy.models.faults import (
     SERVICE_START_S,
@@ -34,7 +34,6 @@ from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.state.engine.changes import ChangeSet
-from nomadpy.state.schema import SERVICE_FAULTS
 
 log = logs.get(__name__)
 

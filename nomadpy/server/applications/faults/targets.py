@@ -6,6 +6,9 @@ import re
 from msgspec.structs import asdict, replace
 
 from nomadpy.config.addresses import is_ip
+from nomadpy.feature_state.network.alloc_endpoints import endpoint_of
+from nomadpy.feature_state.network.instance_addresses import scope_of
+from nomadpy.feature_state.network.virtual_addresses import virtual_address
 from nomadpy.jobspec.connect_variables import resolved_service
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.calls.service_faults import FaultDestination
@@ -29,9 +32,6 @@ from nomadpy.models.jobs.service import Service
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.applications.faults.amounts import check_duration, parse_amount
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.alloc_endpoints import endpoint_of
-from nomadpy.state.tables.instance_addresses import scope_of
-from nomadpy.state.tables.virtual_addresses import virtual_address
 
 MAX_ALLOCATIONS = 100
 MAX_MEMBERS = 16

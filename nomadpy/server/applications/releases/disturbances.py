@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
+from nomadpy.feature_state.alerts import ALERT_SILENCES
+from nomadpy.feature_state.service_faults import SERVICE_FAULTS
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.cluster.alerts import FAULT
@@ -12,7 +14,6 @@ from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.progress import current_allocations
-from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 
@@ -67,13 +68,13 @@ def failed_proxy(state: Snapshot, job: Job) -> str:
 
 
 def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) -> bool:
-    for row in select(state.rows(schema.SERVICE_FAULTS), "namespace", namespace):
+    for row in select(state.rows(SERVICE_FAULTS), "namespace", namespace):
         fault = row.status
         is_recent = not fault.ended or fault.end_time > now_ns - RECOVERY_NS
         if is_recent and fault.injected_jobs.intersection(job_ids):
             return True
     subjects = {f"job/{job_id}" for job_id in job_ids}
-    for silence in values(state.rows(schema.ALERT_SILENCES)):
+    for silence in values(state.rows(ALERT_SILENCES)):
         is_on_stack = silence.namespace == namespace and silence.subject in subjects
         is_on_host = silence.namespace == ALL_NAMESPACES
         if silence.kind == FAULT and silence.end_time > now_ns and (is_on_stack or is_on_host):

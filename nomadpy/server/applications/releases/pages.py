@@ -5,6 +5,8 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.network.alloc_endpoints import endpoint_of
+from nomadpy.feature_state.network.proxied_services import at_own_port
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.job import Job, all_services
@@ -17,8 +19,6 @@ from nomadpy.models.stacks.calls import PageTarget
 from nomadpy.models.stacks.ports import scheme_of
 from nomadpy.models.stacks.trial import Page
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.alloc_endpoints import endpoint_of
-from nomadpy.state.tables.service_blocks import at_own_port
 
 _MAX_CANDIDATES = 60
 """For each job. Most are on closed ports, and cost no request."""

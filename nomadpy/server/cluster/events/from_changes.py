@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from nomadpy.feature_state.alerts import ALERTS
+from nomadpy.feature_state.auth_methods import ACL_AUTH_METHODS, ACL_BINDING_RULES
 from nomadpy.models import event
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.csi.volume import VolumeSpec, spec_fields
@@ -288,7 +290,7 @@ def _name(row: Any) -> str:
 
 _KINDS: dict[str, _Kind] = {
     # view.py takes the kind from the first filter key.
-    schema.ALERTS.name: _Kind(
+    ALERTS.name: _Kind(
         "Alert",
         "Alert",
         _id,
@@ -352,10 +354,10 @@ _KINDS: dict[str, _Kind] = {
     ),
     schema.ACL_POLICIES.name: _Kind("ACLPolicy", "ACLPolicy", _name),
     schema.ACL_ROLES.name: _Kind("ACLRole", "ACLRole", _id, also=lambda row: [row.name]),
-    schema.ACL_AUTH_METHODS.name: _Kind(
+    ACL_AUTH_METHODS.name: _Kind(
         "ACLAuthMethod", "AuthMethod", _name, lambda row, _: shown_method(row)
     ),
-    schema.ACL_BINDING_RULES.name: _Kind(
+    ACL_BINDING_RULES.name: _Kind(
         "ACLBindingRule", "ACLBindingRule", _id, also=lambda row: [row.auth_method]
     ),
     schema.SERVICES.name: _Kind(

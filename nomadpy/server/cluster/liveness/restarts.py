@@ -5,11 +5,11 @@ without acting on it, and a restart can be announced in the middle of an upgrade
 way, with the kind "fault".
 """
 
+from nomadpy.feature_state.alerts import ALERT_SILENCES
 from nomadpy.models.cluster.alerts import AGENT_RESTART, FAULT, RESTART
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALERT_SILENCES
 
 
 def restarting_hosts(state: Reads, now_ns: int, *, agent_only: bool = False) -> frozenset[str]:

@@ -5,6 +5,7 @@ import hmac
 
 import msgspec
 
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import DesiredTransition
@@ -42,7 +43,6 @@ from nomadpy.state.engine.watch import Key
 from nomadpy.state.schema import RESTORED
 from nomadpy.state.tables.cluster_settings import settings_index
 from nomadpy.state.tables.host_volumes import holds_data
-from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.services import mark_of
 
 AGENT_STATUSES = ("initializing", "ready", "down")

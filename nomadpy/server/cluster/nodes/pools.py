@@ -6,6 +6,7 @@ import re
 
 import msgspec
 
+from nomadpy.feature_state.node_pool_scaling.requests import Pool
 from nomadpy.fsm import commands
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
@@ -17,7 +18,6 @@ from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
-from nomadpy.scheduler.node_pool_scaling.requests import Pool
 from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found, truth

@@ -2,12 +2,12 @@
 
 from collections.abc import Collection, Sequence
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models.cluster.operator import MissingServer
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.server.kernel.members import Member
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 from nomadpy.state.tables.trust import agent_certificates, is_revoked
 
 

@@ -2,11 +2,11 @@
 
 import json
 
+from nomadpy.feature_state.kv import sessions
+from nomadpy.feature_state.kv.schema import SESSIONS
 from nomadpy.models.job_owner import owning_database
-from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.kv import sessions
 
 MAX_LISTED = 20
 Lock = tuple[str, str, str]
@@ -47,7 +47,7 @@ def _kept_lines(kept: list[Lock]) -> list[str]:
 def _locked(state: Snapshot) -> set[Lock]:
     keys = {
         (entry.namespace, "key", entry.key)
-        for session in values(state.rows(schema.SESSIONS))
+        for session in values(state.rows(SESSIONS))
         for entry in sessions.held_by(state, (session.namespace, session.id))
     }
     return keys | {(row.namespace, "variable", row.path) for row in state.locked_variables()}

@@ -10,6 +10,9 @@ import math
 
 import msgspec
 
+from nomadpy.feature_state.catalog import external
+from nomadpy.feature_state.catalog.commands import CatalogCheckUpdate, CatalogDeregister
+from nomadpy.feature_state.catalog.schema import CATALOG_NODES
 from nomadpy.fsm import commands
 from nomadpy.models.consul.catalog import CheckState, NodeEntry, Removal, StoredDetails
 from nomadpy.runtime import logs
@@ -19,7 +22,6 @@ from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.state import schema
-from nomadpy.state.catalog import external
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -34,7 +36,7 @@ EXPIRED = "TTL expired"
 
 _Key = tuple[str, str, str]
 """A namespace, a lowercase node name and a check ID."""
-_TABLES = (schema.SERVICE_DETAILS.name, schema.CATALOG_NODES.name)
+_TABLES = (schema.SERVICE_DETAILS.name, CATALOG_NODES.name)
 
 
 class _Timer(msgspec.Struct):
@@ -65,7 +67,7 @@ class CheckTimers(Duty):
         self.stop()
         for stored in values(snapshot.rows(schema.SERVICE_DETAILS)):
             self._follow(None, stored)
-        for entry in values(snapshot.rows(schema.CATALOG_NODES)):
+        for entry in values(snapshot.rows(CATALOG_NODES)):
             self._follow(None, entry)
         self._active = True
 
@@ -136,12 +138,12 @@ class CheckTimers(Duty):
     def _command(self, key: _Key, timer: _Timer) -> commands.Command:
         namespace, node, check_id = key
         if timer.check.status != "critical":
-            return commands.CatalogCheckUpdate(
+            return CatalogCheckUpdate(
                 namespace=namespace, node=node, check_id=check_id, status="critical", output=EXPIRED
             )
         name = external.name_of(self._core.snapshot(), namespace, node, timer.service_id)
         log.info("deregistering critical service", namespace=namespace, service=name, node=node)
-        return commands.CatalogDeregister(
+        return CatalogDeregister(
             change=Removal(namespace=namespace, node=node, service_id=timer.service_id),
             permitted=[name],
             if_critical=check_id,

@@ -7,6 +7,9 @@ import asyncio
 import zlib
 from collections.abc import Iterable, Sequence
 
+from nomadpy.feature_state.catalog.schema import CATALOG_NODES, NAME_CLAIMS, SHARES
+from nomadpy.feature_state.catalog.sharing import shared_namespaces
+from nomadpy.feature_state.network.instance_addresses import for_dns
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import ALL_TENANTS
 from nomadpy.models.jobs.service import ServiceRegistration
@@ -33,8 +36,6 @@ from nomadpy.state.engine.memo import Memo
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.instance_addresses import for_dns
-from nomadpy.state.tables.sharing import shared_namespaces
 
 _Registration = tuple[ServiceRegistration, Sequence[Server]]
 
@@ -94,9 +95,7 @@ def names_of(
 ) -> ConsulNames:
     """Return what a DNS server needs to answer for any namespace."""
     view = View(snapshot, ALL_TENANTS, servers, with_meta=False)
-    claimed = {
-        (claim.namespace, claim.name): claim for claim in values(snapshot.rows(schema.NAME_CLAIMS))
-    }
+    claimed = {(claim.namespace, claim.name): claim for claim in values(snapshot.rows(NAME_CLAIMS))}
     by_service: dict[tuple[str, str], list[ProxiedInstance]] = {key: [] for key in claimed}
     for agent in view.agent_instances():
         by_service.setdefault(("", agent.service.service), []).extend(_healthy([agent]))
@@ -105,7 +104,7 @@ def names_of(
     for (row, _), healthy in zip(rows.values(), results, strict=True):
         if healthy is not None:
             by_service.setdefault((row.namespace, row.service_name.lower()), []).extend(healthy)
-    shares = snapshot.rows(schema.SHARES)
+    shares = snapshot.rows(SHARES)
     return ConsulNames(
         services=[
             ProxiedService(
@@ -128,7 +127,7 @@ def names_of(
                     address=entry.address,
                     datacenter=entry.datacenter,
                 )
-                for entry in values(snapshot.rows(schema.CATALOG_NODES))
+                for entry in values(snapshot.rows(CATALOG_NODES))
                 if entry.address and entry.namespace
             ),
         ],

@@ -4,7 +4,8 @@ import hashlib
 
 import msgspec
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.catalog.commands import CatalogCheckUpdate
+from nomadpy.feature_state.catalog.external import find_check
 from nomadpy.models import calls
 from nomadpy.models.consul.probes import NodeProbe, NodeProbes, ProbeReport
 from nomadpy.models.envelope import Answer
@@ -14,7 +15,6 @@ from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.integrations.catalog.requests import MAX_TEXT
 from nomadpy.server.kernel.endpoint_base import Services, done
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.state.catalog.external import find_check
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
@@ -64,7 +64,7 @@ class CatalogProbes:
         existing = find_check(snapshot, result.namespace, node.name, result.check_id)
         if existing is not None and existing.check.probe == result.probe:
             await self._core.propose(
-                commands.CatalogCheckUpdate(
+                CatalogCheckUpdate(
                     namespace=result.namespace,
                     node=node.name,
                     check_id=result.check_id,

@@ -9,6 +9,8 @@ import msgspec
 
 from nomadpy.acl.compiled import service_place
 from nomadpy.acl.principal import Principal
+from nomadpy.feature_state.catalog import claims, sharing
+from nomadpy.feature_state.catalog.schema import CATALOG_NODES, NAME_CLAIMS, SHARES
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import (
     CLUSTER_SERVICES,
@@ -34,24 +36,22 @@ from nomadpy.server.kernel.reads.listing import COMPARISONS, STEP, beside_the_lo
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.response_cache import Body, SharedBodies, encode
 from nomadpy.state import schema
-from nomadpy.state.catalog import claims
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.tables import sharing
 
 TABLES = tuple(
     spec.name
     for spec in (
         schema.SERVICES,
         schema.SERVICE_DETAILS,
-        schema.NAME_CLAIMS,
-        schema.SHARES,
+        NAME_CLAIMS,
+        SHARES,
         schema.NODES,
-        schema.CATALOG_NODES,
+        CATALOG_NODES,
     )
 )
 """Everything that the view depends on."""
-_NODE_TABLES = (schema.NODES.name, schema.CATALOG_NODES.name, schema.SHARES.name)
+_NODE_TABLES = (schema.NODES.name, CATALOG_NODES.name, SHARES.name)
 MAX_FLAG_VALUES = 64
 _SERVICE_READERS = ("service:read", "service:write")
 
@@ -177,12 +177,12 @@ class CatalogReads:
     async def _wait_for_service(self, options: QueryOptions, namespace: str, name: str) -> Found:
         def read(snapshot: Snapshot) -> Found:
             key = (claims.owner_of(snapshot, namespace, name), name)
-            claim = snapshot.rows(schema.NAME_CLAIMS).get(key)
-            index = claim.modify_index if claim else snapshot.table_index(schema.NAME_CLAIMS.name)
-            others = snapshot.table_index(schema.SHARES.name, schema.RESTORED)
+            claim = snapshot.rows(NAME_CLAIMS).get(key)
+            index = claim.modify_index if claim else snapshot.table_index(NAME_CLAIMS.name)
+            others = snapshot.table_index(SHARES.name, schema.RESTORED)
             return Found(index=max(index, others), value=snapshot)
 
-        watched: list[Key] = [("by", schema.NAME_CLAIMS.name, "name", name), sharing.WATCH]
+        watched: list[Key] = [("by", NAME_CLAIMS.name, "name", name), sharing.WATCH]
         return await self._queries.find(options, watched, read)
 
     async def _wait_for(self, options: QueryOptions, tables: tuple[str, ...]) -> Found:

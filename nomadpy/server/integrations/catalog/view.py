@@ -9,6 +9,9 @@ import ipaddress
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from nomadpy.feature_state.catalog import claims, nodes
+from nomadpy.feature_state.catalog.schema import CATALOG_NODES
+from nomadpy.feature_state.catalog.sharing import visible_namespaces
 from nomadpy.models.consul.catalog import (
     ALL_TENANTS,
     AUTO_ADVERTISE,
@@ -23,11 +26,9 @@ from nomadpy.models.network.secret_tags import published_tags
 from nomadpy.models.nodes.node import Node
 from nomadpy.server.integrations.catalog import wire
 from nomadpy.state import schema
-from nomadpy.state.catalog import claims, nodes
 from nomadpy.state.engine.table import selected
 from nomadpy.state.reads import Reads
 from nomadpy.state.tables.services import SILENT
-from nomadpy.state.tables.sharing import visible_namespaces
 
 _FROM_NOMAD = {"external-source": "nomad"}
 _NO_DETAILS = ServiceDetails()
@@ -95,7 +96,7 @@ class View:
         """Yield all nodes, by name."""
         names = self._agent_names()
         for namespace in self._namespaces:
-            keys = self._reads.rows(schema.CATALOG_NODES).members("namespace", namespace)
+            keys = self._reads.rows(CATALOG_NODES).members("namespace", namespace)
             names.update(name for _, name in keys)
         return filter(None, map(self.host, sorted(names)))
 

@@ -5,6 +5,12 @@ from msgspec.structs import replace
 from nomadpy.acl.compiled import service_place
 from nomadpy.acl.missing_permission import service_refusal
 from nomadpy.acl.workload import WorkloadRights
+from nomadpy.feature_state.catalog import claims, external, nodes
+from nomadpy.feature_state.catalog.commands import (
+    CatalogCheckUpdate,
+    CatalogDeregister,
+    CatalogRegister,
+)
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import (
@@ -28,7 +34,6 @@ from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.integrations.catalog import requests
 from nomadpy.server.integrations.catalog.check_timers import CheckTimers
 from nomadpy.server.kernel.endpoint_base import Services, commit, done, written
-from nomadpy.state.catalog import claims, external, nodes
 
 log = logs.get(__name__)
 
@@ -118,7 +123,7 @@ class CatalogWrites:
             raise InvalidRequestError(f'CheckID "{check_id}" does not have associated TTL')
         if not self._timers.renew(namespace, node, replace(check, status=status, output=output)):
             return done()
-        command = commands.CatalogCheckUpdate(
+        command = CatalogCheckUpdate(
             namespace=namespace,
             node=node,
             check_id=check_id,
@@ -153,10 +158,10 @@ class CatalogWrites:
         command: commands.Command
         if check is not None:
             change = Registration(namespace=ALL_TENANTS, node=node, checks=[("", check)])
-            command = commands.CatalogRegister(change=change, permitted=permitted)
+            command = CatalogRegister(change=change, permitted=permitted)
         else:
             removal = Removal(namespace=ALL_TENANTS, node=node)
-            command = commands.CatalogDeregister(change=removal, permitted=permitted)
+            command = CatalogDeregister(change=removal, permitted=permitted)
         return await commit(self._core, command, request.options)
 
     async def _begin(self, request: calls.CatalogWrite) -> str:
@@ -181,7 +186,7 @@ class CatalogWrites:
             change = replace(change, entry=self._server_entry(change))
         names = external.affected_names(snapshot, change)
         self._authorize(context, namespace, names)
-        command = commands.CatalogRegister(change=change, permitted=names)
+        command = CatalogRegister(change=change, permitted=names)
         response = await commit(self._core, command, request.options)
         name = change.service.name if change.service else ""
         if name and (rival := claims.older_rival(self._core.snapshot(), namespace, name)):
@@ -207,7 +212,7 @@ class CatalogWrites:
         except NotFoundError:
             return done()
         self._authorize(context, change.namespace, names)
-        command = commands.CatalogDeregister(change=change, permitted=names)
+        command = CatalogDeregister(change=change, permitted=names)
         return await commit(self._core, command, request.options)
 
     def _has_datacenter(self, name: str) -> bool:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.frameworks.frameworks import MAX_FRAMEWORKS
 from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.frameworks.framework import ZERO, Framework, FrameworkRole, Size, job_names
 from nomadpy.models.jobs.job import proxied_services_of
@@ -23,7 +24,6 @@ from nomadpy.server.workloads.job_admission.admission import admit, check_regist
 from nomadpy.server.workloads.job_admission.namespace_rules import allows
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import FRAMEWORKS
-from nomadpy.state.tables.frameworks import MAX_FRAMEWORKS
 
 TASKS_IN_ONE_CALL = 100
 IDS_IN_ONE_CALL = 10_000

@@ -8,6 +8,7 @@ and sets no timer.
 import asyncio
 from collections.abc import Iterable
 
+from nomadpy.feature_state.frameworks.schema import FRAMEWORK_TASKS
 from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.frameworks.framework import Framework, FrameworkKey
 from nomadpy.models.frameworks.framework_api import FrameworkEvent
@@ -26,14 +27,7 @@ from nomadpy.server.workloads.evaluations.dominant_shares import Shares
 from nomadpy.server.workloads.evaluations.eval_queue import EvalQueue
 from nomadpy.server.workloads.scheduling.plan_applier import PlanApplier
 from nomadpy.state.engine.changes import Change, ChangeSet
-from nomadpy.state.schema import (
-    ALLOCS,
-    FRAMEWORK_ROLES,
-    FRAMEWORK_TASKS,
-    FRAMEWORKS,
-    NODES,
-    SCHEDULING_INPUTS,
-)
+from nomadpy.state.schema import ALLOCS, FRAMEWORK_ROLES, FRAMEWORKS, NODES, SCHEDULING_INPUTS
 from nomadpy.state.tables.plan_results import launch_refusal
 
 PAUSE_S, LONGEST_PAUSE_S = 0.02, 5.0
@@ -53,7 +47,7 @@ class Allocator(Duty):
     """Manages this leader's offers."""
 
     name = "offers"
-    tables = SCHEDULING_INPUTS
+    tables = SCHEDULING_INPUTS | {FRAMEWORK_TASKS.name}
 
     def __init__(
         self, core: Core, sessions: Sessions, applier: PlanApplier, queue: EvalQueue

@@ -2,6 +2,18 @@
 
 import msgspec
 
+from nomadpy.feature_state.frameworks.commands import (
+    ExecutorLaunch,
+    FrameworkAcknowledge,
+    FrameworkDelete,
+    FrameworkKill,
+    FrameworkRoleDelete,
+    FrameworkRoleUpsert,
+    FrameworkUpsert,
+)
+from nomadpy.feature_state.frameworks.framework_tasks import framework_task, tasks_of_framework
+from nomadpy.feature_state.frameworks.frameworks import not_registered
+from nomadpy.feature_state.frameworks.schema import FRAMEWORK_TASKS
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
@@ -29,8 +41,6 @@ from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.kernel.reads.visibility import visible_to
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import FRAMEWORK_TASKS
-from nomadpy.state.tables.frameworks import not_registered
 
 
 async def leading(services: Services) -> Snapshot:
@@ -94,7 +104,7 @@ class Frameworks:
     async def register(self, _: CallContext, request: framework_calls.RegisterCall) -> Answer:
         """Register a framework, or replace its settings."""
         framework = admission.admit_framework(request.body, single(request.options), self._core)
-        done = await self._propose(commands.FrameworkUpsert(framework=framework), request)
+        done = await self._propose(FrameworkUpsert(framework=framework), request)
         stored = self._core.snapshot().framework(framework.namespace, framework.id)
         return written(stored or framework, done.index)
 
@@ -102,7 +112,7 @@ class Frameworks:
         """Remove a framework and stop its tasks."""
         key = (single(request.options), request.id)
         return await self._propose(
-            commands.FrameworkDelete(key=key, reason="its framework was torn down"), request
+            FrameworkDelete(key=key, reason="its framework was torn down"), request
         )
 
     # -- offers -------------------------------------------------------------------------------------
@@ -118,7 +128,7 @@ class Frameworks:
         )
         try:
             admission.check_task_ids(task_ids)
-            known = [self._core.snapshot().framework_task(key, task_id) for task_id in task_ids]
+            known = [framework_task(self._core.snapshot(), key, task_id) for task_id in task_ids]
             if not all(task and task.offer_id == request.offer_ids[0] for task in known):
                 launches = admission.admit_tasks(framework, request.tasks, self._core)
                 for launch in launches:
@@ -167,9 +177,7 @@ class Frameworks:
         """Stop a task."""
         key, _framework = await registered(self._services, request)
         admission.check_task_ids([request.body.task_id])
-        return await self._propose(
-            commands.FrameworkKill(key=key, task_id=request.body.task_id), request
-        )
+        return await self._propose(FrameworkKill(key=key, task_id=request.body.task_id), request)
 
     async def acknowledge(self, _: CallContext, request: framework_calls.AcknowledgeCall) -> Answer:
         """Acknowledge updates so that they are not resent."""
@@ -183,9 +191,7 @@ class Frameworks:
         sequences = {update.task_id: update.sequence for update in updates}
         for task_id in sequences:
             admission.check_task_ids([task_id])
-        return await self._propose(
-            commands.FrameworkAcknowledge(key=key, sequences=sequences), request
-        )
+        return await self._propose(FrameworkAcknowledge(key=key, sequences=sequences), request)
 
     async def reconcile(self, _: CallContext, request: framework_calls.ReconcileCall) -> Answer:
         """Return the current task states."""
@@ -196,7 +202,7 @@ class Frameworks:
         return _states(
             snapshot,
             key,
-            requested or [task.status.task_id for task in snapshot.framework_tasks(key)],
+            requested or [task.status.task_id for task in tasks_of_framework(snapshot, key)],
         )
 
     async def launch(self, _: CallContext, request: framework_calls.LaunchCall) -> Answer:
@@ -209,7 +215,7 @@ class Frameworks:
             admission.check_data(f'Data of task "{task.id}"', task.data)
         tasks = {task.id: task.data for task in sent.tasks}
         await self._propose(
-            commands.ExecutorLaunch(key=key, executor_id=sent.executor_id, tasks=tasks), request
+            ExecutorLaunch(key=key, executor_id=sent.executor_id, tasks=tasks), request
         )
         return _states(self._core.snapshot(), key, list(tasks))
 
@@ -234,11 +240,11 @@ class Frameworks:
             raise InvalidRequestError("Role name does not match request path")
         role = msgspec.structs.replace(request.body, name=request.id)
         admission.check_role(role, self._core.snapshot())
-        return await self._propose(commands.FrameworkRoleUpsert(role=role), request)
+        return await self._propose(FrameworkRoleUpsert(role=role), request)
 
     async def delete_role(self, _: CallContext, request: calls.Write) -> Answer:
         """Remove a role."""
-        return await self._propose(commands.FrameworkRoleDelete(name=request.id), request)
+        return await self._propose(FrameworkRoleDelete(name=request.id), request)
 
     async def _propose(self, command: commands.Command, request: calls.Write) -> Answer:
         return await commit(self._core, command, request.options)
@@ -266,7 +272,7 @@ class Frameworks:
 
 
 def _states(snapshot: Snapshot, key: FrameworkKey, task_ids: list[str]) -> Answer:
-    tasks = {task_id: snapshot.framework_task(key, task_id) for task_id in task_ids}
+    tasks = {task_id: framework_task(snapshot, key, task_id) for task_id in task_ids}
     states = [
         task.status if task else TaskStatus(task_id=name, state="unknown")
         for name, task in tasks.items()

@@ -7,7 +7,12 @@ it again.
 
 import asyncio
 
-from nomadpy.fsm.commands import FrameworkDelete
+from nomadpy.feature_state.frameworks.commands import FrameworkDelete
+from nomadpy.feature_state.frameworks.framework_tasks import (
+    framework_tasks_of_alloc,
+    unacknowledged_tasks,
+)
+from nomadpy.feature_state.frameworks.schema import FRAMEWORK_TASKS
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.frameworks.framework import FrameworkKey, FrameworkTask
 from nomadpy.models.frameworks.framework_api import FrameworkEvent
@@ -22,7 +27,7 @@ from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import FRAMEWORK_TASKS, FRAMEWORKS, NODES
+from nomadpy.state.schema import FRAMEWORKS, NODES
 
 log = logs.get(__name__)
 
@@ -68,7 +73,7 @@ class Sessions(Duty):
         if alloc_id in self.executors:
             self.executors[alloc_id].close(_REPLACED)
         outbox = self.executors[alloc_id] = Outbox()
-        tasks = self._core.snapshot().framework_tasks_of_alloc(alloc_id)
+        tasks = framework_tasks_of_alloc(self._core.snapshot(), alloc_id)
         for task in sorted(tasks, key=lambda task: task.status.sequence):
             self._instruct(task)
         return outbox
@@ -141,7 +146,7 @@ class Sessions(Duty):
 
     def _resend(self, key: FrameworkKey, index: int) -> None:
         """Repeat the updates of tasks that have an unacknowledged one from `index` or before."""
-        for task in self._core.snapshot().unacknowledged_tasks(key):
+        for task in unacknowledged_tasks(self._core.snapshot(), key):
             if task.unacknowledged[0].sequence <= index:
                 for status in task.unacknowledged:
                     self.send_event(key, FrameworkEvent(type="UPDATE", status=status))

@@ -6,7 +6,11 @@ import asyncio
 import functools
 from collections.abc import Awaitable, Callable
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.frameworks.commands import ExecutorReport
+from nomadpy.feature_state.frameworks.framework_tasks import (
+    framework_task,
+    framework_tasks_of_alloc,
+)
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.frameworks.framework import FrameworkTask, TaskStatus
@@ -119,14 +123,14 @@ class FrameworkStreams:
             message=sent.message,
             alloc_id=executor.status.alloc_id,
         )
-        command = commands.ExecutorReport(key=executor.framework, status=status)
+        command = ExecutorReport(key=executor.framework, status=status)
         return await commit(self._core, command, request.options)
 
     async def to_executor(self, _: CallContext, request: MessageCall) -> Answer:
         """Pass a framework's message to one of its executors."""
         key, _framework = await registered(self._services, request)
         executor_id = request.body.executor_id
-        task = self._core.snapshot().framework_task(key, executor_id)
+        task = framework_task(self._core.snapshot(), key, executor_id)
         if task is None or not task.executor:
             raise NotFoundError(f'executor "{executor_id}" not found')
         outbox = self._sessions.executors.get(task.status.alloc_id)
@@ -143,7 +147,7 @@ class FrameworkStreams:
         snapshot = await leading(self._services)
         caller = self._authenticator.look_up(token)
         if caller is not None and caller.kind == "workload":
-            for task in snapshot.framework_tasks_of_alloc(caller.accessor_id):
+            for task in framework_tasks_of_alloc(snapshot, caller.accessor_id):
                 if task.executor:
                     return task
         raise NotFoundError(

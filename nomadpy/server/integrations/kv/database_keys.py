@@ -9,10 +9,10 @@ from collections.abc import Iterable, Iterator
 
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import WorkloadRights
+from nomadpy.feature_state.kv import entries
 from nomadpy.models.consul.kv import WRITING_VERBS, KVOperation
 from nomadpy.runtime.errors import PermissionDeniedError
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.kv import entries
 
 _ROOT = "service/"
 _DATABASE_KEY = re.compile(_ROOT + r"([a-z0-9-]{1,40})-[0-9a-f]{8}(?:/|$)")

@@ -7,6 +7,9 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.catalog import sharing
+from nomadpy.feature_state.kv import entries, lookup
+from nomadpy.feature_state.kv.schema import KV
 from nomadpy.models import calls
 from nomadpy.models.consul.kv import StoredEntry, stored_bytes
 from nomadpy.models.envelope import Answer
@@ -25,8 +28,6 @@ from nomadpy.server.kernel.reads.response_cache import Body, SharedBodies
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.kv import entries, lookup
-from nomadpy.state.tables import sharing
 
 _encode = msgspec.json.Encoder().encode
 _ENTRY_OVERHEAD_BYTES = 90
@@ -63,7 +64,7 @@ class KVReads:
             kind = "prefix" if is_prefix else "table"
             return [
                 sharing.WATCH,
-                *((kind, schema.KV.name, (name, key)) for name in namespaces(snapshot)),
+                *((kind, KV.name, (name, key)) for name in namespaces(snapshot)),
             ]
 
         def scan(snapshot: Snapshot) -> Scan:

@@ -1,6 +1,8 @@
 """Re-encrypt KV entries after a root key rotation."""
 
-from nomadpy.fsm.commands import KVReseal, Resealed
+from nomadpy.feature_state.kv.commands import KVReseal
+from nomadpy.feature_state.kv.schema import KV, KVKey
+from nomadpy.fsm.commands import Resealed
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
@@ -8,7 +10,6 @@ from nomadpy.runtime.errors import CorruptionError
 from nomadpy.server.access.keyring.key_rotation import BATCH, BATCH_BYTES
 from nomadpy.server.integrations.kv.values import Values
 from nomadpy.server.kernel.core import Core
-from nomadpy.state.schema import KV, KVKey
 
 log = logs.get(__name__)
 

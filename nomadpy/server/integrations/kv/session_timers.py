@@ -8,7 +8,9 @@ requested, but never shorter.
 import asyncio
 import heapq
 
-from nomadpy.fsm.commands import Command, LockDelayEnd, SessionInvalidate
+from nomadpy.feature_state.kv.commands import LockDelayEnd, SessionInvalidate
+from nomadpy.feature_state.kv.schema import LOCK_DELAYS, SESSIONS, SessionKey
+from nomadpy.fsm.commands import Command
 from nomadpy.models.consul.sessions import MAX_LOCK_DELAY_NS, NODE_CHECK, LockDelay, Session
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError, NotLeaderError
@@ -16,7 +18,6 @@ from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
@@ -73,11 +74,11 @@ class SessionTimers(Duty):
     """The leader's timers for session TTLs, lock delays, and the servers that have sessions."""
 
     name = "session-timers"
-    tables = (schema.SESSIONS.name, schema.LOCK_DELAYS.name)
+    tables = (SESSIONS.name, LOCK_DELAYS.name)
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._ttls = _Deadlines[schema.SessionKey]()
+        self._ttls = _Deadlines[SessionKey]()
         self._delays = _Deadlines[tuple[str, str, int]]()
         self._changed = asyncio.Event()
         self._leader_since: float | None = None
@@ -86,9 +87,9 @@ class SessionTimers(Duty):
     def restore(self, snapshot: Snapshot) -> None:
         """Restart every timer in full."""
         self._leader_since = self._core.clock.monotonic()
-        for session in values(snapshot.rows(schema.SESSIONS)):
+        for session in values(snapshot.rows(SESSIONS)):
             self._start_session(session)
-        for delay in values(snapshot.rows(schema.LOCK_DELAYS)):
+        for delay in values(snapshot.rows(LOCK_DELAYS)):
             self._start_delay(delay)
 
     def stop(self) -> None:
@@ -100,12 +101,12 @@ class SessionTimers(Duty):
     def changed(self, changes: ChangeSet) -> None:
         """Start and remove timers."""
         for change in changes.changes:
-            if change.table == schema.SESSIONS.name:
+            if change.table == SESSIONS.name:
                 if change.after is None:
                     self._ttls.remove(change.key)
                 else:
                     self._start_session(change.after)
-            elif change.table == schema.LOCK_DELAYS.name and change.after is not None:
+            elif change.table == LOCK_DELAYS.name and change.after is not None:
                 self._start_delay(change.after)
 
     def renew(self, session: Session) -> bool:
@@ -163,7 +164,7 @@ class SessionTimers(Duty):
         Clients need no timer here, because their status is in the state.
         """
         core = self._core
-        server_sessions = select(core.snapshot().rows(schema.SESSIONS), "on_server", True)
+        server_sessions = select(core.snapshot().rows(SESSIONS), "on_server", True)
         self._check_servers_at = now + SERVER_SILENCE_S / 4 if server_sessions else None
         members = {peer.id for peer, _ in core.raft.peers()}
         for session in server_sessions:

@@ -5,7 +5,10 @@ from typing import Any
 import msgspec
 
 from nomadpy.acl.missing_permission import key_refusal
-from nomadpy.fsm import commands
+from nomadpy.feature_state.catalog.nodes import client_node
+from nomadpy.feature_state.kv import sessions
+from nomadpy.feature_state.kv.commands import SessionCreate, SessionInvalidate
+from nomadpy.feature_state.kv.schema import SESSIONS
 from nomadpy.models import calls
 from nomadpy.models.consul.sessions import Session
 from nomadpy.models.envelope import Answer
@@ -18,14 +21,11 @@ from nomadpy.server.integrations.kv.session_timers import SessionTimers
 from nomadpy.server.integrations.kv.validation import check_session_id, session_of
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.reads.query import Found
-from nomadpy.state import schema
-from nomadpy.state.catalog.nodes import client_node
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.kv import sessions
 
-_TABLE = schema.SESSIONS.name
+_TABLE = SESSIONS.name
 
 
 class KVSessions:
@@ -50,7 +50,7 @@ class KVSessions:
             watched = ("table", _TABLE, (namespace, request.id))
 
         def read(snapshot: Snapshot) -> Found:
-            rows = snapshot.rows(schema.SESSIONS)
+            rows = snapshot.rows(SESSIONS)
             if request.id:
                 candidates = [rows.get((namespace, request.id))]
             else:
@@ -68,7 +68,7 @@ class KVSessions:
         # A new leader may not have applied the node's registration yet.
         await self._queries.consistent()
         applied = await self._core.propose(
-            commands.SessionCreate(session=self._on_node(session, request)),
+            SessionCreate(session=self._on_node(session, request)),
             request_id=request.options.request_id,
         )
         return written({"ID": applied.value}, applied.index)
@@ -82,7 +82,7 @@ class KVSessions:
         name = (namespace_of(request), request.id)
         # Renewing a failed primary's session would prevent the failover.
         self._protect_databases(context, name)
-        session = self._core.snapshot().rows(schema.SESSIONS).get(name)
+        session = self._core.snapshot().rows(SESSIONS).get(name)
         if session is None or not self._timers.renew(session):
             raise NotFoundError(f"Session id '{request.id}' not found")
         return written([_wire(session)])
@@ -101,7 +101,7 @@ class KVSessions:
                 if not permissions.allows_key(entry.namespace, entry.key, "write"):
                     raise key_refusal("write", entry.namespace, "held by the session")
         applied = await self._core.propose(
-            commands.SessionInvalidate(sessions=[name]), request_id=request.options.request_id
+            SessionInvalidate(sessions=[name]), request_id=request.options.request_id
         )
         return written(True, applied.index)
 

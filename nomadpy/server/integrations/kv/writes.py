@@ -7,6 +7,13 @@ from typing import Any
 import msgspec
 
 from nomadpy.acl.permissions import Rights
+from nomadpy.feature_state.kv import entries
+from nomadpy.feature_state.kv.commands import KVApply
+from nomadpy.feature_state.kv.operations import (
+    ConditionFailedError,
+    TransactionFailedError,
+    read_all,
+)
 from nomadpy.fsm import commands
 from nomadpy.fsm.dedup import Unrecorded
 from nomadpy.models import calls
@@ -35,8 +42,6 @@ from nomadpy.server.integrations.kv.values import NO_KEY, Values
 from nomadpy.server.kernel.endpoint_base import Services, appears
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.kv import entries
-from nomadpy.state.kv.operations import ConditionFailedError, TransactionFailedError, read_all
 from nomadpy.state.tables.variables import RetiredKeyError
 
 ATTEMPTS = 3
@@ -138,7 +143,7 @@ class KVWrites:
         try:
             await self._queries.consistent()
             while excess := self._excess(namespace, operations[0].key):
-                await self._core.propose(commands.KVApply(namespace=namespace, operations=excess))
+                await self._core.propose(KVApply(namespace=namespace, operations=excess))
                 deleted += len(excess)
             return await self._propose_once(request, operations)
         except DefiniteError as error:
@@ -162,7 +167,7 @@ class KVWrites:
             await self._first_key()
         attempt = 1
         while True:
-            command = commands.KVApply(
+            command = KVApply(
                 namespace=namespace,
                 operations=self._seal(self._core.snapshot(), namespace, operations),
                 transaction=isinstance(request, calls.KVTransaction),

@@ -4,6 +4,7 @@ import functools
 from collections.abc import Iterable, Sequence
 
 from nomadpy.acl.host_rules import host_rule_error
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job, all_services
 from nomadpy.models.jobs.service import Service
@@ -31,7 +32,7 @@ from nomadpy.server.networking.ingress.route_table import claimed_routes
 from nomadpy.server.networking.ingress.tags import NO_ACME, is_ignored
 from nomadpy.server.workloads.deployments.canary_errors import unused_limits
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import CLUSTER_SETTINGS, WEB_CERTIFICATES
+from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables.host_name_quota import host_name_quota_errors
 from nomadpy.state.tables.ingress import HostOwners
 from nomadpy.state.tables.proxies import MayRead

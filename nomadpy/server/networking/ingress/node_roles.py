@@ -1,10 +1,10 @@
 """Which nodes should take ingress traffic, and which of them share a floating IP. Pure."""
 
+from nomadpy.feature_state.catalog.nodes import host_of, node_address
 from nomadpy.models import gotime
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE, POOL_META, FloatingPeer
 from nomadpy.models.nodes.node import Node, is_drained, is_suspect, reboots_in_place
 from nomadpy.pki.roles import Identity
-from nomadpy.state.catalog.nodes import host_of, node_address
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads

@@ -10,6 +10,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nomadpy.acl.host_rules import host_rule_error
+from nomadpy.feature_state.network.alloc_endpoints import endpoint_of
+from nomadpy.feature_state.network.proxied_services import direct_instances
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import Job, find_group, proxied_services_of
 from nomadpy.models.jobs.stack_meta import is_converted
@@ -23,9 +25,8 @@ from nomadpy.server.networking.ingress.job_routes import (
 )
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.ingress import HostOwners
-from nomadpy.state.tables.proxies import direct_instances, no_other_namespace
+from nomadpy.state.tables.proxies import no_other_namespace
 from nomadpy.state.tables.service_blocks import BlockKey, is_declared_by, service_blocks
 
 MAX_WATCHED = 100

@@ -8,6 +8,8 @@ import hashlib
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.feature_state.network.node_subnets import isolates_namespaces, node_subnet
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS, CLUSTER_NETWORK
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.network.addresses import destination_of
@@ -18,8 +20,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOC_ENDPOINTS, CLUSTER, CLUSTER_NETWORK, NAMESPACES
-from nomadpy.state.tables.node_subnets import isolates_namespaces, node_subnet
+from nomadpy.state.schema import CLUSTER, NAMESPACES
 
 SOURCE_TABLES = (ALLOC_ENDPOINTS.name, CLUSTER_NETWORK.name, NAMESPACES.name, CLUSTER.name)
 

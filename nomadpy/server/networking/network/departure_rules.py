@@ -6,6 +6,9 @@ Otherwise one namespace could reset another's connections.
 
 from collections.abc import Callable, Iterator
 
+from nomadpy.feature_state.network.alloc_endpoints import endpoint_of
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS
+from nomadpy.feature_state.network.virtual_addresses import virtual_address
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.calls.departures import (
     ANY_PORT,
@@ -23,9 +26,7 @@ from nomadpy.models.nodes.proxy import PEER_ATTRIBUTE
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.alloc_endpoints import endpoint_of
 from nomadpy.state.tables.services import SILENT
-from nomadpy.state.tables.virtual_addresses import virtual_address
 
 _ENDED = ("complete", "failed")
 
@@ -109,7 +110,7 @@ def _service_changed(reads: Reads, change: Change) -> Departure | None:
 RULES: dict[str, Callable[[Reads, Change], Departure | None]] = {
     schema.NODES.name: _node_changed,
     schema.ALLOCS.name: _alloc_changed,
-    schema.ALLOC_ENDPOINTS.name: _endpoint_changed,
+    ALLOC_ENDPOINTS.name: _endpoint_changed,
     schema.SERVICES.name: _service_changed,
 }
 """By table. Each takes the state after an update or deletion, and is not called for an insertion."""

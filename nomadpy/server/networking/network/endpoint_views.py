@@ -6,15 +6,16 @@ from collections import deque
 
 import msgspec
 
+from nomadpy.feature_state.network.node_subnets import cluster_network
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS, CLUSTER_NETWORK
+from nomadpy.feature_state.network.virtual_addresses import virtual_address
 from nomadpy.models.calls.network_policy import EndpointChanges
 from nomadpy.models.network.policy import EVERYONE, FALLBACK_TAG, AllocEndpoint, is_isolated
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.schema import ALLOC_ENDPOINTS, CLUSTER_NETWORK, RESTORED
-from nomadpy.state.tables.node_subnets import cluster_network
-from nomadpy.state.tables.virtual_addresses import virtual_address
+from nomadpy.state.schema import RESTORED
 
 MAX_JOURNAL = 20_000
 """A node that is more endpoint changes behind than this gets its complete view again."""

@@ -5,6 +5,8 @@ import ipaddress
 
 import msgspec
 
+from nomadpy.feature_state.network.node_subnets import node_subnet
+from nomadpy.feature_state.network.schema import NODE_SUBNETS
 from nomadpy.models.calls.network_policy import PerimeterReply, PerimeterRequest
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.models.network.perimeter import Perimeter
@@ -18,8 +20,7 @@ from nomadpy.server.networking.network.closed_ports import node_addresses
 from nomadpy.server.networking.network.port_access import PortAccess
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.schema import NODE_SUBNETS, RESTORED
-from nomadpy.state.tables.node_subnets import node_subnet
+from nomadpy.state.schema import RESTORED
 
 _NODE_TABLES = ("nodes", NODE_SUBNETS.name)
 

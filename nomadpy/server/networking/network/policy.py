@@ -2,7 +2,9 @@
 
 from msgspec.structs import replace
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.network import alloc_endpoints
+from nomadpy.feature_state.network.commands import AllocAddressBind
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS
 from nomadpy.models import calls
 from nomadpy.models.calls.network_policy import (
     AddressBindRequest,
@@ -22,8 +24,6 @@ from nomadpy.server.networking.network.endpoint_views import Journal, watched
 from nomadpy.server.networking.network.reachability import check
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.schema import ALLOC_ENDPOINTS
-from nomadpy.state.tables import alloc_endpoints
 
 
 class NetworkPolicies:
@@ -46,7 +46,7 @@ class NetworkPolicies:
         # Keep invalid requests out of the log.
         alloc_endpoints.bound(snapshot, request.node_id, request.alloc_id, request.address)
         applied = await self._core.propose(
-            commands.AllocAddressBind(
+            AllocAddressBind(
                 node_id=request.node_id, alloc_id=request.alloc_id, address=request.address
             )
         )

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 
+from nomadpy.feature_state.network.alloc_endpoints import profile_of
 from nomadpy.jobspec.connect_variables import connect_services
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.network.policy import CheckStep
 from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.alloc_endpoints import profile_of
 
 
 def upstream_ports(source: Allocation, service: ProxiedService) -> list[int]:

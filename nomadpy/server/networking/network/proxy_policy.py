@@ -4,6 +4,8 @@ import functools
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.network.alloc_endpoints import profile_of
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.exclusive_resources import ports_of
 from nomadpy.models.jobs.job import find_group
@@ -14,8 +16,6 @@ from nomadpy.models.nodes.proxy import ProxiedInstance, ProxiedService
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.server.networking.network.closed_ports import node_addresses, port_profile
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOC_ENDPOINTS
-from nomadpy.state.tables.alloc_endpoints import profile_of
 from nomadpy.state.tables.service_blocks import service_blocks
 
 

@@ -9,6 +9,11 @@ from collections.abc import Callable, Iterator, Sequence
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
+from nomadpy.feature_state.network.alloc_endpoints import endpoint_of
+from nomadpy.feature_state.network.node_subnets import cluster_network, contains, node_subnet
+from nomadpy.feature_state.network.proxied_services import table_entries, table_of, table_row
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS, VIRTUAL_ADDRESSES
+from nomadpy.feature_state.network.virtual_addresses import virtual_address
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import find_group, proxied_services_of
 from nomadpy.models.network import policy
@@ -26,11 +31,7 @@ from nomadpy.server.networking.network.proxy_paths import (
 from nomadpy.server.networking.network.proxy_policy import ProxyPolicy
 from nomadpy.state.engine.table import prefixed, select
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOC_ENDPOINTS, ALLOCS, SERVICES, VIRTUAL_ADDRESSES
-from nomadpy.state.tables.alloc_endpoints import endpoint_of
-from nomadpy.state.tables.node_subnets import cluster_network, contains, node_subnet
-from nomadpy.state.tables.proxies import table_entries, table_of, table_row
-from nomadpy.state.tables.virtual_addresses import virtual_address
+from nomadpy.state.schema import ALLOCS, SERVICES
 
 MAX_ALLOCATIONS = 10
 """How many allocations are checked at each end."""

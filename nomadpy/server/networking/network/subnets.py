@@ -5,7 +5,9 @@ import re
 
 from msgspec.structs import replace
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.network import node_subnets
+from nomadpy.feature_state.network.commands import ClusterNetworkSet, SubnetClaim, SubnetRelease
+from nomadpy.feature_state.network.schema import CLUSTER_NETWORK, NODE_SUBNETS
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.overlay import (
@@ -27,9 +29,8 @@ from nomadpy.server.kernel.reads.query import Found
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.tables import node_subnets
 
-_TABLES = (schema.CLUSTER_NETWORK.name, schema.NODE_SUBNETS.name)
+_TABLES = (CLUSTER_NETWORK.name, NODE_SUBNETS.name)
 _WATCHED: list[Key] = [("table", name) for name in _TABLES]
 _ADDRESS_ATTRIBUTE = "unique.network.ip-address"
 # 32 bytes in canonical base64, so that one key has one spelling.
@@ -76,12 +77,12 @@ class NodeSubnets:
         before = node_subnets.cluster_network(snapshot)
         if config.enabled and (not before.enabled or _ranges(config) != _ranges(before)):
             _check_node_addresses(snapshot, config)
-        command = commands.ClusterNetworkSet(config=config, cas=config.modify_index)
+        command = ClusterNetworkSet(config=config, cas=config.modify_index)
         return await commit(self._core, command, request.options)
 
     async def release(self, _: CallContext, request: calls.SubnetReleaseWrite) -> Answer:
         """Allow the subnets of removed nodes to be reassigned."""
-        command = commands.SubnetRelease(subnets=request.subnets)
+        command = SubnetRelease(subnets=request.subnets)
         return await commit(self._core, command, request.options)
 
     async def claim(self, _: CallContext, request: calls.SubnetClaimRequest) -> calls.IndexReply:
@@ -94,7 +95,7 @@ class NodeSubnets:
         # A node retries a rejected claim, which should not grow the log.
         node_subnets.claimed(snapshot, request.node_id, request.endpoint, request.in_use)
         applied = await self._core.propose(
-            commands.SubnetClaim(
+            SubnetClaim(
                 node_id=request.node_id, endpoint=request.endpoint, in_use=request.in_use[:18]
             )
         )

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 
+from nomadpy.feature_state.network.node_subnets import node_subnet
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.models.envelope import Answer
@@ -12,7 +13,6 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import alerts, overlay
 from nomadpy.runtime.errors import NomadError
 from nomadpy.server.kernel.endpoint_base import Services, written
-from nomadpy.state.tables.node_subnets import node_subnet
 
 MAX_NODES = 40
 """Alerts cover the rest of a larger cluster."""

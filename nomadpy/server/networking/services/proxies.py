@@ -9,6 +9,13 @@ import hashlib
 import msgspec
 
 from nomadpy.acl.permission_cache import SharedRights
+from nomadpy.feature_state.network.proxied_services import (
+    declared_services,
+    named_by_nodes,
+    table_entries,
+    table_row,
+    upstreams_of,
+)
 from nomadpy.models import calls
 from nomadpy.models.network.ingress import closed_route, without_middleware_support
 from nomadpy.models.nodes.proxy import LookupGrant, ProxiedService
@@ -34,13 +41,6 @@ from nomadpy.state.engine.memo import Memo, SingleMemo
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.proxies import (
-    declared_services,
-    named_by_nodes,
-    table_entries,
-    table_row,
-    upstreams_of,
-)
 from nomadpy.state.tables.service_blocks import undeclared_host_port
 
 MAX_WATCHED = 100

@@ -5,6 +5,7 @@ The list can be large, so it is built and encoded off the event loop, once for a
 
 import asyncio
 
+from nomadpy.feature_state.network.dns_names import named_instance, names_of
 from nomadpy.models import calls
 from nomadpy.models.nodes.proxy import pack
 from nomadpy.rpc.dispatch import CallContext
@@ -15,7 +16,6 @@ from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.state.engine.memo import Memo
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.dns_names import named_instance, names_of
 
 _TABLES = ("services", "virtual_addresses", "alloc_endpoints")
 

@@ -5,7 +5,7 @@ import re
 
 import msgspec
 
-from nomadpy.fsm.commands import WebCertificatesWrite
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES, WebCertificatesWrite
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.network.certificates import (
@@ -37,7 +37,7 @@ from nomadpy.server.networking.ingress import node_roles
 from nomadpy.server.networking.web_certificates.private_keys import PrivateKeys
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import CLUSTER_SETTINGS, WEB_CERTIFICATES
+from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)

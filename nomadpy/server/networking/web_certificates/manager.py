@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from nomadpy.config.integrations.acme import AcmeBlock
-from nomadpy.fsm.commands import WebCertificatesWrite
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES, WebCertificatesWrite
 from nomadpy.models.network.certificates import (
     CertificateKey,
     StoredCertificate,
@@ -52,7 +52,7 @@ _INPUTS = frozenset(
     spec.name
     for spec in (
         schema.JOBS,
-        schema.WEB_CERTIFICATES,
+        WEB_CERTIFICATES,
         schema.ROOT_KEYS,
         schema.NODE_AUTHORITY,
         schema.CLUSTER,
@@ -118,7 +118,7 @@ class CertificateManager(Duty):
     async def _round(self, tasks: asyncio.TaskGroup) -> float | None:
         """Take the next step, and return how long to wait for a change. A write triggers the next round."""
         snapshot, now_ns = self._core.snapshot(), self._core.clock.now_ns()
-        stored = {row.key: row for row in values(snapshot.rows(schema.WEB_CERTIFICATES))}
+        stored = {row.key: row for row in values(snapshot.rows(WEB_CERTIFICATES))}
         issuers = self._issuers(snapshot)
         planned = plan(stored, self._desired(snapshot), issuers, now_ns, self._advised_ns)
         # A row is issued once it is stored. Another namespace's unwritten rows must not hold it back.
@@ -169,7 +169,7 @@ class CertificateManager(Duty):
         self._recheck_ns = {
             # No order can start before retry_ns, so earlier advice would have no effect.
             row.chain_pem: self._recheck_ns.get(row.chain_pem, row.retry_ns)
-            for row in values(snapshot.rows(schema.WEB_CERTIFICATES))
+            for row in values(snapshot.rows(WEB_CERTIFICATES))
             if directory
             and row.issuer == directory
             and row.jobs
@@ -275,7 +275,7 @@ class CertificateManager(Duty):
             log.exception("unexpected error in ACME order", host_name=row.name)
             result = OrderError("internal error; see the leader's log")
         # An issued certificate counts against the CA's rate limits, so it must not be lost to a conflicting write.
-        while current := self._core.snapshot().rows(schema.WEB_CERTIFICATES).get(row.key):
+        while current := self._core.snapshot().rows(WEB_CERTIFICATES).get(row.key):
             try:
                 await self._write([self._with_result(current, result, settings.directory)])
                 break

@@ -4,7 +4,12 @@ import re
 
 import msgspec
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.job_policies import (
+    JOB_POLICIES,
+    JobPolicyDelete,
+    JobPolicyUpsert,
+    policies_by_prefix,
+)
 from nomadpy.models import calls
 from nomadpy.models.access.job_policy import (
     LEVELS,
@@ -21,7 +26,6 @@ from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.organizations.job_policies.enforcement import Enforcement
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import JOB_POLICIES
 
 MAX_DESCRIPTION = 256
 MAX_SOURCE = 16_384
@@ -45,7 +49,7 @@ class JobPolicies:
         """The policies by name, without their sources."""
 
         def read(snapshot: Snapshot) -> Listing[SentinelPolicy]:
-            policies = snapshot.job_policies(request.options.prefix)
+            policies = policies_by_prefix(snapshot, request.options.prefix)
             return Listing(policies, request.options, token=lambda policy: policy.name, row=_stub)
 
         return await self._queries.page(
@@ -68,12 +72,12 @@ class JobPolicies:
         policy = msgspec.structs.replace(request.policy, policy=source)
         _check(policy)
         await self._enforcement.check_source(policy)
-        command = commands.JobPolicyUpsert(policy=policy)
+        command = JobPolicyUpsert(policy=policy)
         return await commit(self._core, command, request.options)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Remove a policy."""
-        command = commands.JobPolicyDelete(name=request.id)
+        command = JobPolicyDelete(name=request.id)
         return await commit(self._core, command, request.options)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from nomadpy.acl.principal import Principal
+from nomadpy.feature_state.job_policies import policies_by_prefix
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.access.job_policy import ADVISORY, SOFT, SentinelPolicy
 from nomadpy.models.jobs.job import Job
@@ -100,7 +101,7 @@ class Enforcement:
     async def _unmet(
         self, snapshot: Snapshot, job: Job, principal: Principal
     ) -> list[tuple[SentinelPolicy, str]]:
-        policies = list(snapshot.job_policies())
+        policies = list(policies_by_prefix(snapshot))
         variables = (
             msgspec.msgpack.encode(_variables(snapshot, job, principal)) if policies else b""
         )

@@ -5,7 +5,16 @@ import hashlib
 
 import msgspec
 
-from nomadpy.fsm import commands
+from nomadpy.feature_state.auth_methods import (
+    ACLAuthMethodDelete,
+    ACLAuthMethodUpsert,
+    ACLBindingRuleDelete,
+    ACLBindingRuleUpsert,
+    acl_auth_method,
+    acl_auth_methods,
+    acl_binding_rule,
+    acl_binding_rules,
+)
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models import calls
 from nomadpy.models.access.auth_method import (
@@ -53,7 +62,7 @@ class AuthMethods:
 
         def read(snapshot: Snapshot) -> Listing[AuthMethod]:
             return Listing(
-                snapshot.acl_auth_methods(),
+                acl_auth_methods(snapshot),
                 request.options,
                 token=lambda method: method.name,
                 row=lambda method: encode(method_stub(method)),
@@ -69,7 +78,7 @@ class AuthMethods:
         return await self._queries.row(
             request.options,
             "acl_auth_methods",
-            lambda snapshot: snapshot.acl_auth_method(request.id),
+            lambda snapshot: acl_auth_method(snapshot, request.id),
             missing="ACL auth-method not found",
             key=request.id,
             show=shown_method,
@@ -78,7 +87,9 @@ class AuthMethods:
     async def upsert(self, _: CallContext, request: AuthMethodWrite) -> Answer:
         """Create or update an auth method. Omitted fields keep their values."""
         core = self._core
-        method = merged_method(request.method, core.snapshot().acl_auth_method(request.method.name))
+        method = merged_method(
+            request.method, acl_auth_method(core.snapshot(), request.method.name)
+        )
         settings = core.settings
         min_ttl_ns, max_ttl_ns = (
             int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s)
@@ -95,16 +106,14 @@ class AuthMethods:
         ]
         method = msgspec.structs.replace(method, hash=digest(written_by_user))
         applied = await core.propose(
-            commands.ACLAuthMethodUpsert(methods=[method]), request_id=request.options.request_id
+            ACLAuthMethodUpsert(methods=[method]), request_id=request.options.request_id
         )
-        stored = core.snapshot().acl_auth_method(method.name)
+        stored = acl_auth_method(core.snapshot(), method.name)
         return written(None if stored is None else shown_method(stored), applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an auth method. Tokens that it issued remain valid until they expire."""
-        return await commit(
-            self._core, commands.ACLAuthMethodDelete(names=[request.id]), request.options
-        )
+        return await commit(self._core, ACLAuthMethodDelete(names=[request.id]), request.options)
 
 
 class BindingRules:
@@ -124,7 +133,7 @@ class BindingRules:
 
         def read(snapshot: Snapshot) -> Listing[BindingRule]:
             return Listing(
-                snapshot.acl_binding_rules(),
+                acl_binding_rules(snapshot),
                 request.options,
                 token=lambda rule: rule.id,
                 row=lambda rule: encode(rule_stub(rule)),
@@ -140,7 +149,7 @@ class BindingRules:
         return await self._queries.row(
             request.options,
             "acl_binding_rules",
-            lambda snapshot: snapshot.acl_binding_rule(request.id),
+            lambda snapshot: acl_binding_rule(snapshot, request.id),
             missing="ACL binding rule not found",
             key=request.id,
         )
@@ -148,7 +157,7 @@ class BindingRules:
     async def upsert(self, _: CallContext, request: BindingRuleWrite) -> Answer:
         """Create or update a binding rule. Its auth method cannot change."""
         core, rule = self._core, request.rule
-        before = core.snapshot().acl_binding_rule(rule.id) if rule.id else None
+        before = acl_binding_rule(core.snapshot(), rule.id) if rule.id else None
         if before is not None:
             if rule.auth_method not in ("", before.auth_method):
                 raise InvalidRequestError(
@@ -173,14 +182,14 @@ class BindingRules:
         )
         rule = msgspec.structs.replace(rule, hash=rule_hash(rule))
         applied = await core.propose(
-            commands.ACLBindingRuleUpsert(rules=[rule]), request_id=request.options.request_id
+            ACLBindingRuleUpsert(rules=[rule]), request_id=request.options.request_id
         )
         snapshot = core.snapshot()
-        stored = snapshot.acl_binding_rule(rule.id) or next(
+        stored = acl_binding_rule(snapshot, rule.id) or next(
             # A retried request already created its rule under another ID.
             (
                 candidate
-                for candidate in snapshot.acl_binding_rules()
+                for candidate in acl_binding_rules(snapshot)
                 if candidate.modify_index == applied.index
             ),
             None,
@@ -189,9 +198,7 @@ class BindingRules:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a binding rule. Tokens issued through it remain valid until they expire."""
-        return await commit(
-            self._core, commands.ACLBindingRuleDelete(ids=[request.id]), request.options
-        )
+        return await commit(self._core, ACLBindingRuleDelete(ids=[request.id]), request.options)
 
 
 def method_stub(method: AuthMethod) -> AuthMethodStub:

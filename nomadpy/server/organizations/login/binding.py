@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from nomadpy.feature_state.auth_methods import acl_binding_rules_by_method
 from nomadpy.models.access.auth_method import AuthMethod, BindingRule
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.reads import filter_expression
@@ -41,7 +42,7 @@ def bind(snapshot: Snapshot, method: AuthMethod, claims: Claims) -> Bindings:
     policies: list[str] = []
     roles: list[str] = []
     absent = _absent_values(method, claims)
-    for rule in snapshot.acl_binding_rules_by_method(method.name):
+    for rule in acl_binding_rules_by_method(snapshot, method.name):
         if not matches(rule.selector, claims):
             continue
         if rule.bind_type == "management":

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 
+from nomadpy.feature_state.auth_methods import acl_auth_method
 from nomadpy.fsm import commands
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.access.acl import Token
@@ -105,7 +106,7 @@ class Logins:
     # -- helpers --
 
     def _method(self, name: str, kind: str) -> AuthMethod:
-        method = self._core.snapshot().acl_auth_method(name)
+        method = acl_auth_method(self._core.snapshot(), name)
         if method is None:
             raise InvalidRequestError(f'auth-method "{name[:200]}" not found')
         if method.type != kind:

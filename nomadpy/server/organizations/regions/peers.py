@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from nomadpy.fsm.commands import RegionServersSet
+from nomadpy.feature_state.regions import REGION_SERVERS, RegionServersSet
 from nomadpy.hcl.durations import go_quote
 from nomadpy.models.calls import ServerHello
 from nomadpy.models.cluster.regions import RegionHello, RegionServer
@@ -36,7 +36,6 @@ from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.event_loop.task_owner import OneForEach
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.members import GOODBYE, Member, Members
-from nomadpy.state.schema import REGION_SERVERS
 
 log = logs.get(__name__)
 

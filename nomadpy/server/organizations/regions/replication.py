@@ -7,6 +7,7 @@ its role and a leader change loses nothing. A failed query changes nothing.
 import asyncio
 import contextlib
 
+from nomadpy.feature_state.regions import SHARED_TABLES
 from nomadpy.models.calls import Read
 from nomadpy.models.cluster.regions import RowKey, Shared
 from nomadpy.models.envelope import QueryOptions
@@ -24,7 +25,6 @@ from nomadpy.server.organizations.regions.forwarding import not_authoritative
 from nomadpy.server.organizations.regions.peers import Peers
 from nomadpy.server.organizations.regions.replication_plan import compare, entries, shared_rows
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.regions import SHARED_TABLES
 
 log = logs.get(__name__)
 

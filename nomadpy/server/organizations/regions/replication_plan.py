@@ -9,13 +9,20 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.fsm.commands import Replicate
+from nomadpy.feature_state.regions import (
+    COPIES,
+    SHARED_TABLES,
+    Replicate,
+    in_use,
+    is_own,
+    keyed,
+    row_at,
+)
 from nomadpy.models.cluster.regions import RowKey, Shared, SharedRows
 from nomadpy.models.quotas.limits import for_region
 from nomadpy.state import schema
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.tables.regions import SHARED_TABLES, in_use, is_own, keyed, row_at
 
 ENTRY_BYTES = 64 * 1024
 """No more rows are added to a log entry once it reaches this size."""
@@ -47,7 +54,7 @@ def shared_rows(snapshot: Snapshot) -> SharedRows:
 
 def compare(snapshot: Snapshot, shared: Shared, region: str, now_ns: int) -> Difference:
     """Compare this region with the authoritative one."""
-    difference, copies = Difference(), snapshot.rows(schema.COPIES)
+    difference, copies = Difference(), snapshot.rows(COPIES)
     desired = dict(keyed(shared.rows))
     for key in copies.keys():  # noqa: SIM118 - a table is no dict
         if key not in desired:
@@ -84,7 +91,7 @@ def _clashes(
         role = snapshot.acl_role_by_name(row.name)
         if role is None or role.id == row.id:
             return False
-        return snapshot.rows(schema.COPIES).get((table, role.id)) != source
+        return snapshot.rows(COPIES).get((table, role.id)) != source
     if table == "acl_tokens":
         token = snapshot.acl_token_by_secret(row.secret_id)
         return token is not None and is_own(snapshot, (table, token.accessor_id))

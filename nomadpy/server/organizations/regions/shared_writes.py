@@ -7,6 +7,8 @@ from typing import Any
 
 import msgspec
 
+from nomadpy.feature_state.auth_methods import acl_auth_method
+from nomadpy.feature_state.regions import SHARED_TABLES, is_own
 from nomadpy.models.access.acl_requests import TokenWrite
 from nomadpy.models.access.auth_method import GLOBAL
 from nomadpy.models.access.login import AuthURL, BindingRuleWrite, CompleteAuth, Login
@@ -19,7 +21,6 @@ from nomadpy.rpc.region_caller import RegionCaller
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.organizations.regions.replication import Replication
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.regions import SHARED_TABLES, is_own
 
 _IsLocal = Callable[[Snapshot, Any], bool]
 
@@ -48,7 +49,7 @@ def _local_rule(snapshot: Snapshot, request: BindingRuleWrite) -> bool:
 
 
 def _local_login(snapshot: Snapshot, request: Login | AuthURL | CompleteAuth) -> bool:
-    method = snapshot.acl_auth_method(request.request.auth_method_name)
+    method = acl_auth_method(snapshot, request.request.auth_method_name)
     if method is None or method.token_locality != GLOBAL:
         return True
     return is_own(snapshot, ("acl_auth_methods", method.name))

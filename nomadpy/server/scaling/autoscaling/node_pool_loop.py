@@ -1,4 +1,4 @@
-"""Scale node pools by running the steps from scheduler/node_pool_scaling/decide.py.
+"""Scale node pools by running the steps from feature_state/node_pool_scaling/decide.py.
 
 This server commits a log entry before each script call, so a deposed leader never runs the
 script.
@@ -8,20 +8,21 @@ import asyncio
 import functools
 from collections.abc import Sequence
 
-from nomadpy.fsm.commands import NodeDrain, PoolScalingSet
-from nomadpy.models.gotime import from_ns
-from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent
-from nomadpy.runtime import logs
-from nomadpy.runtime.entropy import SeededEntropy
-from nomadpy.runtime.errors import NomadError
-from nomadpy.scheduler.node_pool_scaling.decide import Unneeded, decide
-from nomadpy.scheduler.node_pool_scaling.requests import (
+from nomadpy.feature_state.node_pool_scaling.decide import Unneeded, decide
+from nomadpy.feature_state.node_pool_scaling.requests import (
     DRAIN_MARK,
     Pool,
     PoolRules,
     Step,
     after_script,
 )
+from nomadpy.feature_state.node_pool_scaling.state import PoolScalingSet
+from nomadpy.fsm.commands import NodeDrain
+from nomadpy.models.gotime import from_ns
+from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent
+from nomadpy.runtime import logs
+from nomadpy.runtime.entropy import SeededEntropy
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted

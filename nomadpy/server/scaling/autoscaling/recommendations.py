@@ -5,6 +5,11 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.feature_state.recommendations import (
+    RECOMMENDATIONS,
+    RecommendationDelete,
+    RecommendationUpsert,
+)
 from nomadpy.fsm import commands
 from nomadpy.jobspec.parsing.decode import decode_body
 from nomadpy.jobspec.validation.error_list import format_warnings
@@ -36,7 +41,7 @@ from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.job_admission.admission import admit, check_registration_enabled
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import prefixed
-from nomadpy.state.schema import RECOMMENDATIONS, JobKey
+from nomadpy.state.schema import JobKey
 
 MAX_IDS = 200
 MAX_BYTES = 16 << 10
@@ -109,7 +114,7 @@ class Recommendations:
         meta = {key: value for key, value in (desired.meta or {}).items() if key != MEASURED}
         desired = replace(desired, id=core.entropy.uuid(), meta=meta)
         applied = await core.propose(
-            commands.RecommendationUpsert(recommendation=desired),
+            RecommendationUpsert(recommendation=desired),
             request_id=request.options.request_id,
         )
         stored = core.snapshot().rows(RECOMMENDATIONS).get(applied.value)
@@ -119,7 +124,7 @@ class Recommendations:
         """Dismiss some and apply others. Each job gets one new version, or one error."""
         by_job = self._by_job(context, request)
         if request.body.dismiss:
-            await self._core.propose(commands.RecommendationDelete(ids=request.body.dismiss))
+            await self._core.propose(RecommendationDelete(ids=request.body.dismiss))
         updated, errors = [], []
         for (namespace, job_id), ids in by_job.items():
             try:

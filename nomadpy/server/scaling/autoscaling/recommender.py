@@ -12,7 +12,13 @@ from collections.abc import Iterator, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import RecommendationDelete, RecommendationUpsert, UsageRecord
+from nomadpy.feature_state.recommendations import (
+    TASK_USAGE,
+    RecommendationDelete,
+    RecommendationUpsert,
+    UsageRecord,
+    recommendation_for,
+)
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.autoscaling.recommendation import Target, Usage
 from nomadpy.models.jobs.job import Job
@@ -26,7 +32,7 @@ from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.server.kernel.settings import AutoscalerSettings
 from nomadpy.server.scaling.metric_sources.allocation_usage import NodeCaller
 from nomadpy.server.scaling.metric_sources.task_usage import oom_kills, task_samples
-from nomadpy.state.schema import JOBS, TASK_USAGE, JobKey
+from nomadpy.state.schema import JOBS, JobKey
 
 log = logs.get(__name__)
 
@@ -157,7 +163,7 @@ class Recommender(Duty):
         """
         core, usage = self._core, history.usages[target]
         now_ns = core.clock.now_ns()
-        present = core.snapshot().recommendation_for(target)
+        present = recommendation_for(core.snapshot(), target)
         recommended = recommend(
             sizing, usage, present, evaluate_after_s=self._settings.evaluate_after_s, now_ns=now_ns
         )

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from nomadpy.fsm.commands import WarmRunStart
+from nomadpy.feature_state.warm_runs import WarmRunStart
 from nomadpy.jobspec.children import check_dispatch
 from nomadpy.jobspec.run_policy import check_overrides
 from nomadpy.jobspec.workers import warm_run

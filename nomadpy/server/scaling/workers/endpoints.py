@@ -2,7 +2,7 @@
 
 import asyncio
 
-from nomadpy.fsm.commands import WorkersReport
+from nomadpy.feature_state.warm_runs import WORKERS, WorkersReport
 from nomadpy.models.calls.base import IndexReply
 from nomadpy.models.calls.runs import Assignment, Assignments, WorkerPoll, WorkerReport
 from nomadpy.models.jobs.run import RunRequest, StoredRun, WarmRun
@@ -15,7 +15,7 @@ from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.schema import RESTORED, RUNS, WORKERS
+from nomadpy.state.schema import RESTORED, RUNS
 
 
 class WorkerEndpoints:

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from nomadpy.fsm.commands import JobDeregister, JobRegister, WarmQueueAdvance
+from nomadpy.feature_state import warm_runs
+from nomadpy.feature_state.warm_runs import WORKERS, WarmQueueAdvance
+from nomadpy.fsm.commands import JobDeregister, JobRegister
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import Workers
 from nomadpy.models.jobs.workers import runs_workers, workers_of
@@ -19,8 +21,8 @@ from nomadpy.server.workloads.runs.cancellation import cancel_runs
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
-from nomadpy.state.schema import JOBS, RUNS, WORKERS, JobKey
-from nomadpy.state.tables import warm_runs
+from nomadpy.state.schema import JOBS, RUNS, JobKey
+from nomadpy.state.tables.runs import is_worker_lost
 
 log = logs.get(__name__)
 
@@ -108,7 +110,7 @@ class WorkerKeeper(Duty):
     async def _advance(self, job: JobKey, resumed: dict[str, int]) -> None:
         snapshot = self._core.snapshot()
         workers = snapshot.rows(WORKERS).members("job", job)
-        has_lost = any(warm_runs.is_lost(snapshot, alloc_id) for alloc_id in workers)
+        has_lost = any(is_worker_lost(snapshot, alloc_id) for alloc_id in workers)
         if resumed or has_lost or warm_runs.assignments(snapshot, job):
             await self._core.propose(WarmQueueAdvance(job=job, resumed=resumed))
 

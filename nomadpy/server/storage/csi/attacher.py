@@ -6,7 +6,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import CSIAttachmentSet
+from nomadpy.feature_state.csi import CSIAttachmentSet
 from nomadpy.models import calls
 from nomadpy.models.csi.attachment import Attachment, AttachmentKey
 from nomadpy.models.csi.capability import Message

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import CSIAttachmentSet
+from nomadpy.feature_state.csi import CSIAttachmentSet, is_finished
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal
@@ -34,7 +34,6 @@ from nomadpy.server.storage.csi.secrets import VolumeSecrets
 from nomadpy.server.storage.csi.views import attachment_status, existing_volume
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CSI_ATTACHMENTS
-from nomadpy.state.tables.csi import is_finished
 from nomadpy.state.tables.unchecked_plugins import is_unchecked
 
 log = logs.get(__name__)

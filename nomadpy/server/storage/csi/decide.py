@@ -9,6 +9,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.feature_state.csi import blocker, is_finished
 from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.csi.attachment import Attachment, Claim, conflict
 from nomadpy.models.csi.plugin import (
@@ -20,7 +21,6 @@ from nomadpy.models.csi.plugin import (
 from nomadpy.models.csi.volume import StoredVolume
 from nomadpy.server.workloads.fencing.rules import fence_of, held_lease
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.csi import blocker, is_finished
 
 Action = Literal["write", "attach", "detach", "unmount", "expand", "wait", "none"]
 

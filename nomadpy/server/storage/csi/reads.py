@@ -5,6 +5,7 @@ import functools
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.feature_state.csi import plugin_refs
 from nomadpy.models import calls
 from nomadpy.models.csi.plugin import CSIPluginListStub
 from nomadpy.models.csi.volume import StoredVolume
@@ -21,7 +22,6 @@ from nomadpy.server.storage.csi import views
 from nomadpy.server.storage.csi.decide import plugin_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
-from nomadpy.state.tables.csi import plugin_refs
 
 # A plugin's health comes from nodes, and its expected counts from jobs.
 _PLUGIN_TABLES = ("nodes", "jobs")

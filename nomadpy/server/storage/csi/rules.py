@@ -5,6 +5,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from nomadpy.feature_state.csi import plugin_refs
 from nomadpy.models.csi.plugin import plugin_blocks
 from nomadpy.models.csi.volume import ACCESS_MODES, CSIVolume, StoredVolume
 from nomadpy.models.jobs.job import Job
@@ -12,7 +13,6 @@ from nomadpy.models.nodes.host_volume import ATTACHMENT_MODES
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.csi import plugin_refs
 
 MAX_VOLUME_BYTES = 64 * 1024
 MAX_PER_REQUEST = 16

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import CSIVolumeSet
+from nomadpy.feature_state.csi import CSIVolumeSet
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.models.csi.volume import Credentials, StoredVolume
 from nomadpy.pki.keyring import Keyring

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import asdict
 
+from nomadpy.feature_state.csi import plugin_refs
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.attachment import Attachment, AttachmentStatus
 from nomadpy.models.csi.plugin import (
@@ -25,7 +26,6 @@ from nomadpy.runtime.errors import ConflictError, NotFoundError
 from nomadpy.server.kernel.reads.stubs import alloc_stub
 from nomadpy.server.storage.csi.decide import decide, node_name
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.csi import plugin_refs
 
 
 def existing_volume(snapshot: Snapshot, namespace: str, volume_id: str) -> StoredVolume:

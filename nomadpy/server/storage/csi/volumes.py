@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import CSIVolumeDelete, CSIVolumeSet
+from nomadpy.feature_state.csi import CSIVolumeDelete, CSIVolumeSet, check_unique
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.capability import Message
@@ -37,7 +37,6 @@ from nomadpy.server.storage.csi.secrets import VolumeSecrets
 from nomadpy.server.storage.csi.storage import check_snapshot_owner, unsupported
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import CSI_ATTACHMENTS
-from nomadpy.state.tables.csi import check_unique
 
 RELEASE_WAIT_S = 8.0
 

@@ -12,6 +12,7 @@ from functools import partial
 
 import msgspec
 
+from nomadpy.feature_state.volume_operations.volume_replicas import with_default_replication
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeCopyRequest
@@ -61,7 +62,6 @@ from nomadpy.server.storage.host_volumes.sets import lone_schedule_warning, poli
 from nomadpy.server.workloads.allocations.unreplaced import abandon_unreplaced
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import check_quota, in_use, users_of, uses
-from nomadpy.state.tables.volume_replicas import with_default_replication
 
 log = logs.get(__name__)
 

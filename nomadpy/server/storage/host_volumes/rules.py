@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable
 
+from nomadpy.feature_state.volume_operations.volume_replicas import stored_bytes
 from nomadpy.jobspec.schedules import cron
 from nomadpy.jobspec.validation.error_list import format_errors
 from nomadpy.models.nodes.host_volume import (
@@ -23,7 +24,6 @@ from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.volume_replicas import stored_bytes
 
 MAX_NAME = 128
 _MIB = 1 << 20

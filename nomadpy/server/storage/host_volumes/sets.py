@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from nomadpy.fsm.commands import VolumeReplicationSet
+from nomadpy.feature_state.volume_operations.commands import VolumeReplicationSet
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import VolumeRequest
 from nomadpy.models.nodes.host_volume import HostVolume, host_requests, index_of, source_of

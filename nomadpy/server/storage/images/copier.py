@@ -3,7 +3,8 @@
 import asyncio
 from typing import NamedTuple
 
-from nomadpy.fsm.commands import ImagePush, ImageUpdate
+from nomadpy.feature_state.images import IMAGES, ImagePush, ImageUpdate
+from nomadpy.feature_state.volume_operations.volume_replicas import VOLUME_REPLICAS
 from nomadpy.models.calls.images import ImageFetchRequest
 from nomadpy.models.images import Blob, Image, ImageManifest
 from nomadpy.models.job_owner import owning_stack
@@ -22,7 +23,7 @@ from nomadpy.server.storage.images.releases import Fetch, Origin
 from nomadpy.server.storage.images.rules import check_manifest
 from nomadpy.server.storage.images.variables import registry_login, wanted_origins
 from nomadpy.state.engine.changes import ChangeSet
-from nomadpy.state.schema import IMAGES, JOBS, VOLUME_REPLICAS
+from nomadpy.state.schema import JOBS
 
 log = logs.get(__name__)
 

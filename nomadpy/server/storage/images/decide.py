@@ -6,7 +6,13 @@ from collections.abc import Container, Iterator
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import ImageDelete, ImageUpdate
+from nomadpy.feature_state.images import (
+    IMAGES,
+    ImageDelete,
+    ImageUpdate,
+    in_namespace,
+    jobs_by_reference,
+)
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.image_pins import pins_of
@@ -17,9 +23,8 @@ from nomadpy.server.storage.blob_store import COPIES, has_full_disk, storage_nod
 from nomadpy.server.storage.host_volumes.rules import backup_problem
 from nomadpy.state.engine.table import select
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import IMAGES, JOBS
+from nomadpy.state.schema import JOBS
 from nomadpy.state.tables import restore_mode
-from nomadpy.state.tables.images import in_namespace, jobs_by_reference
 
 UNUSED_NS = 3600 * 10**9
 """How long an unused image or an abandoned upload is kept."""

@@ -7,7 +7,14 @@ import functools
 
 import msgspec
 
-from nomadpy.fsm.commands import ImageDelete, ImagePush, ImageUpdate
+from nomadpy.feature_state.images import (
+    IMAGES,
+    ImageDelete,
+    ImagePush,
+    ImageUpdate,
+    in_namespace,
+    jobs_by_reference,
+)
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import (
@@ -57,8 +64,6 @@ from nomadpy.server.storage.images.variables import registry_login
 from nomadpy.server.storage.run_files.decide import retained_by
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import IMAGES
-from nomadpy.state.tables.images import in_namespace, jobs_by_reference
 
 PUSH_ATTEMPTS = 3
 SYNC_TIMEOUT_S = 25.0

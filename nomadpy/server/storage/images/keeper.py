@@ -6,7 +6,7 @@ from collections.abc import Callable, Container
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import ImageDelete, ImageUpdate
+from nomadpy.feature_state.images import IMAGES, ImageDelete, ImageUpdate
 from nomadpy.models.calls.images import ImageBackupRequest, ImageSources
 from nomadpy.models.images import ImageKey
 from nomadpy.rpc.caller import Caller
@@ -22,7 +22,7 @@ from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.server.storage.blob_store import INTERVAL_S, SYNC_TIMEOUT_S, VERIFY_S
 from nomadpy.server.storage.images.decide import UNUSED_NS, Copy, decide, due_backups
 from nomadpy.state.engine.changes import ChangeSet
-from nomadpy.state.schema import CLUSTER_SETTINGS, IMAGES
+from nomadpy.state.schema import CLUSTER_SETTINGS
 
 log = logs.get(__name__)
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.models.images import (
     ARCHITECTURE_TARGET,
     PLATFORM_PATTERN,
@@ -17,7 +18,6 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.node import ALL_POOL, DEFAULT_POOL
 from nomadpy.server.workloads.job_admission.namespace_rules import allows
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import IMAGES
 
 
 def pool_architectures(reads: Reads, namespace: str) -> dict[str, list[str]]:

@@ -5,6 +5,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from nomadpy.feature_state.images import in_namespace
+from nomadpy.feature_state.volume_operations.volume_replicas import VOLUME_REPLICAS
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.image_pins import (
@@ -25,8 +27,7 @@ from nomadpy.server.storage.blob_store import has_full_disk
 from nomadpy.server.storage.images.decide import NamespaceImages, ready_nodes
 from nomadpy.state.engine.table import select, values
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import JOBS, VOLUME_REPLICAS
-from nomadpy.state.tables.images import in_namespace
+from nomadpy.state.schema import JOBS
 
 Origin = tuple[str, str]
 """A namespace and an image's reference."""

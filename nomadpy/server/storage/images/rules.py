@@ -1,11 +1,11 @@
 """Validate image manifests and the image references of jobs. Pure."""
 
+from nomadpy.feature_state.images import IMAGES
 from nomadpy.models import images
 from nomadpy.models.images import ImageManifest
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import IMAGES
 
 
 def check_manifest(manifest: ImageManifest) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import RunBlobsStore
+from nomadpy.feature_state.run_blobs import RunBlobsStore
 from nomadpy.jobspec.children import DISPATCH
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal

@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from functools import partial
 
-from nomadpy.fsm.commands import RunBlobsDelete, RunBlobsMove
+from nomadpy.feature_state.run_blobs import RunBlobsDelete, RunBlobsMove
 from nomadpy.models.calls.runs import NodeBlobs
 from nomadpy.models.images import Blob
 from nomadpy.rpc.methods import run_files

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.volume_operations.volume_replicas import replicas_of, usable_replica
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.nodes.host_volume import HostVolume
@@ -34,7 +35,6 @@ from nomadpy.server.storage.volume_operations.lookup import VolumeLookup
 from nomadpy.server.storage.volume_operations.planner import Planner
 from nomadpy.server.storage.volume_operations.replica_calls import act_on_replica, identity_of
 from nomadpy.state.tables import restore_mode
-from nomadpy.state.tables.volume_replicas import replicas_of, usable_replica
 
 log = logs.get(__name__)
 

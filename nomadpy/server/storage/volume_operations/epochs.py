@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from nomadpy.fsm.commands import VolumeReplicasWrite
+from nomadpy.feature_state.volume_operations.commands import VolumeReplicasWrite
 from nomadpy.models.calls.volume_replicas import ReplicaRequest
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.rpc.methods import client

@@ -5,6 +5,7 @@ import asyncio
 from msgspec.structs import replace
 
 from nomadpy.backups.selection import why_skipped
+from nomadpy.feature_state.volume_operations.volume_replicas import usable_replica
 from nomadpy.models import calls
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import COPY_SOURCE, VolumePlan
@@ -25,7 +26,6 @@ from nomadpy.server.storage.volume_operations.relocation_plans import Relocation
 from nomadpy.server.storage.volume_operations.replica_calls import act_on_replica, identity_of
 from nomadpy.server.storage.volume_operations.targets import Obstacles, choose_target, consumers
 from nomadpy.state.tables.host_volumes import is_reachable
-from nomadpy.state.tables.volume_replicas import usable_replica
 
 _COMPARE_TIMEOUT_S = 8.0
 """An unreachable repository must not hold up a recovery from a replica."""

@@ -13,7 +13,10 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import HostVolumeOperationSet, HostVolumeOperationsSet
+from nomadpy.feature_state.volume_operations.commands import (
+    HostVolumeOperationSet,
+    HostVolumeOperationsSet,
+)
 from nomadpy.jobspec.schedules.cron import next_launch
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import Step, VolumeOperation

@@ -10,6 +10,7 @@ from nomadpy.backups.selection import (
     preferred,
     why_skipped,
 )
+from nomadpy.feature_state.volume_operations.volume_replicas import replicas_of, usable_replica
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.nodes.copy_times import time_gap
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
@@ -23,7 +24,6 @@ from nomadpy.server.workloads.fencing.rules import fence_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
 from nomadpy.state.tables.host_volumes import in_use, is_reachable, users_of, uses
-from nomadpy.state.tables.volume_replicas import replicas_of, usable_replica
 
 
 class BackupChoice(NamedTuple):

@@ -18,7 +18,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import HostVolumeOperationsSet
+from nomadpy.feature_state.volume_operations.commands import HostVolumeOperationsSet
+from nomadpy.feature_state.volume_operations.volume_replicas import usable_replica
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration, VolumeReplica
@@ -37,7 +38,6 @@ from nomadpy.server.storage.volume_operations.replica_calls import (
 )
 from nomadpy.server.storage.volume_operations.users import evaluations_of_users, stop_users
 from nomadpy.state.tables.host_volumes import is_reachable
-from nomadpy.state.tables.volume_replicas import usable_replica
 
 log = logs.get(__name__)
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import HostVolumeOperationsSet
+from nomadpy.feature_state.volume_operations.commands import HostVolumeOperationsSet
 from nomadpy.models.nodes.host_volume import PENDING, HostVolume
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_backup import VolumeOperation, VolumePlan

@@ -7,7 +7,10 @@ import asyncio
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import HostVolumeOperationSet, HostVolumeOperationsSet
+from nomadpy.feature_state.volume_operations.commands import (
+    HostVolumeOperationSet,
+    HostVolumeOperationsSet,
+)
 from nomadpy.models.calls.volume_backups import VolumeBackupsRequest, VolumeTask
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import Reason, VolumeOperation

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.volume_operations.volume_replicas import usable_replica
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import HostVolume, host_requests, index_of, source_of
@@ -19,7 +20,6 @@ from nomadpy.scheduler.placement.feasibility import (
 from nomadpy.server.storage.host_volumes.rules import place, why_not
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_volumes import uses
-from nomadpy.state.tables.volume_replicas import usable_replica
 
 
 class Consumer(NamedTuple):

@@ -1,5 +1,6 @@
 """Find the volumes that disagree with their copies, or that have failed over to one. Pure."""
 
+from nomadpy.feature_state.volume_operations.volume_replicas import usable_replica
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node, has_left
 from nomadpy.models.nodes.volume_backup import ABANDONED, UNAVAILABLE_ATTRIBUTE, copies_on
@@ -18,7 +19,6 @@ from nomadpy.server.kernel.problems import (
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_replicas.failover import is_node_lost
 from nomadpy.server.storage.volume_replicas.status import status_of
-from nomadpy.state.tables.volume_replicas import usable_replica
 
 _NO_REPLICA_S = 900
 """Long enough for a reboot, and then for a rebuild to finish."""

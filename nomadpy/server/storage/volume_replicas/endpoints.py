@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.alerts import ALERT_CHANNELS
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_replicas import ReplicationWrite
 from nomadpy.models.cluster.alerts import RUNS_CHANNEL
@@ -20,7 +21,6 @@ from nomadpy.server.storage.volume_operations.lookup import VolumeLookup
 from nomadpy.server.storage.volume_operations.replica_calls import act_on_replica, identity_of
 from nomadpy.server.storage.volume_replicas.status import status_of
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERT_CHANNELS
 
 
 class ReplicationEndpoints:

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+from nomadpy.feature_state.service_faults import announced_jobs, faulted_hosts
+from nomadpy.feature_state.volume_operations.volume_replicas import replica_on, usable_replica
 from nomadpy.models.allocations.allocation import Allocation, DesiredTransition
 from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.allocations.terminal_status import terminal
@@ -16,9 +18,7 @@ from nomadpy.server.workloads.fencing.rules import fence_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
 from nomadpy.state.tables import restore_mode
-from nomadpy.state.tables.expected_faults import announced_jobs, faulted_hosts
 from nomadpy.state.tables.host_volumes import users_of
-from nomadpy.state.tables.volume_replicas import replica_on, usable_replica
 
 _RETRY_AFTER = 60 * SECOND
 

@@ -10,7 +10,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import AllocTransition, Command, VolumeReplicasWrite
+from nomadpy.feature_state.volume_operations.commands import VolumeReplicasWrite
+from nomadpy.feature_state.volume_operations.volume_replicas import VOLUME_REPLICAS, replica_on
+from nomadpy.fsm.commands import AllocTransition, Command
 from nomadpy.models.calls.volume_replicas import ReplicatedVolume, ReplicaTransferReply
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.volume_backup import VolumeOperation
@@ -40,8 +42,7 @@ from nomadpy.server.storage.volume_replicas import failover, placement, schedule
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import HOST_VOLUMES, LEASES, NODES, VOLUME_REPLICAS
-from nomadpy.state.tables.volume_replicas import replica_on
+from nomadpy.state.schema import HOST_VOLUMES, LEASES, NODES
 
 log = logs.get(__name__)
 

@@ -3,6 +3,11 @@
 import hashlib
 from collections.abc import Sequence
 
+from nomadpy.feature_state.volume_operations.volume_replicas import (
+    replica_on,
+    replicas_of,
+    stored_bytes,
+)
 from nomadpy.models.nodes.host_volume import PLUGIN_ATTRIBUTE, HostVolume
 from nomadpy.models.nodes.node import Node, is_drained, is_rebooting
 from nomadpy.models.nodes.volume_conflict import conflict_of
@@ -18,7 +23,6 @@ from nomadpy.server.storage.volume_operations.targets import Obstacles
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import REVOCATIONS
 from nomadpy.state.tables.host_volumes import is_reachable
-from nomadpy.state.tables.volume_replicas import replica_on, replicas_of, stored_bytes
 
 REBUILD_AFTER_S = 300
 """How long a replica's node may be down. A reboot should not cost a full copy."""

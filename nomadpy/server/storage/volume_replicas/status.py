@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.volume_operations.volume_replicas import replica_on, usable_replica
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.volume_conflict import conflict_of
@@ -13,7 +14,6 @@ from nomadpy.server.storage.host_volumes.rules import replica_problem
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_replicas import failover, placement, schedule
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.volume_replicas import replica_on, usable_replica
 
 _LATE = 300 * SECOND
 _ADD_NODE = "Add a host with `nomadpy cluster add -client USER@HOST`."

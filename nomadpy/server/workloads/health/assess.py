@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.jobspec.children import is_parent, launch_of
 from nomadpy.jobspec.dependencies import BATCH_TYPES
 from nomadpy.jobspec.run_results import STOPPED_EARLY
@@ -217,7 +218,7 @@ def _other_problem(snapshot: Snapshot, job: Job, checks: Sequence[HealthCheck]) 
 
 
 def _certificate_problem(snapshot: Snapshot, job: Job) -> str:
-    failing = select(snapshot.rows(schema.WEB_CERTIFICATES), "failing", job.namespace)
+    failing = select(snapshot.rows(WEB_CERTIFICATES), "failing", job.namespace)
     for row in failing:
         # Once a certificate has been served, clients may depend on HTTPS.
         if job.id in row.jobs and (row.chain_pem or not _is_plain_http(job, row.name)):

@@ -2,6 +2,9 @@
 
 from collections.abc import Iterator
 
+from nomadpy.feature_state.alerts import ALERTS
+from nomadpy.feature_state.warm_runs import WORKERS
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.fsm.commands import JobHealthUpdate
 from nomadpy.models.jobs.health import DEGRADED, JobHealth
 from nomadpy.models.jobs.job import Job
@@ -26,15 +29,15 @@ LARGE = 200
 _UNKNOWN = JobHealth(state=DEGRADED, reason="health could not be determined; see the server log")
 _JOB_PARTS = frozenset(
     spec.name
-    for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES, schema.WORKERS)
+    for spec in (schema.ALLOCS, schema.EVALS, schema.DEPLOYMENTS, schema.SERVICES, WORKERS)
 )
 _KEYED_BY_JOB = frozenset(spec.name for spec in (schema.JOBS, schema.JOB_HEALTH))
-_AFFECT_OTHERS = frozenset(spec.name for spec in (schema.NODES, schema.ALERTS))
+_AFFECT_OTHERS = frozenset(spec.name for spec in (schema.NODES, ALERTS))
 HEALTH_INPUTS = (
     _JOB_PARTS
     | _KEYED_BY_JOB
-    | {schema.SERVICE_DETAILS.name, schema.ALERTS.name, schema.RUNS.name}
-    | {schema.WEB_CERTIFICATES.name, schema.NODES.name, schema.VARIABLES.name}
+    | {schema.SERVICE_DETAILS.name, ALERTS.name, schema.RUNS.name}
+    | {WEB_CERTIFICATES.name, schema.NODES.name, schema.VARIABLES.name}
 )
 """The tables that `affected_jobs` looks at."""
 
@@ -59,10 +62,10 @@ def affected_jobs(changes: ChangeSet, snapshot: Snapshot) -> Iterator[JobKey]:
         elif change.table == schema.SERVICE_DETAILS.name:
             if (service := snapshot.service(*change.key)) and service.status:
                 parents.setdefault((service.namespace, service.job_id), "")
-        elif change.table == schema.WEB_CERTIFICATES.name:
+        elif change.table == WEB_CERTIFICATES.name:
             for job_id in (*row.jobs, *(change.before.jobs if change.before else ())):
                 parents.setdefault((row.namespace, job_id), "")
-        elif change.table == schema.ALERTS.name:
+        elif change.table == ALERTS.name:
             for alert in filter(None, (change.before, change.after)):
                 for job_id in alert.jobs or ():
                     parents.setdefault((alert.namespace, job_id), "")

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.outcome import Cause
 from nomadpy.models.allocations.terminal_status import terminal
@@ -13,7 +14,7 @@ from nomadpy.models.nodes.node import Node, is_drained
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
-from nomadpy.state.schema import ALERTS, NODES, JobKey
+from nomadpy.state.schema import NODES, JobKey
 
 NodeFailure = tuple[Node, DependencyFailure]
 

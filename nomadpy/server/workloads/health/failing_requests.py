@@ -2,12 +2,12 @@
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models.jobs.health import DEGRADED, FAILING_REQUESTS, JobHealth
 from nomadpy.models.jobs.job import Job
 from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select
-from nomadpy.state.schema import ALERTS
 
 RECOVERY_NS = 20 * SECOND
 """Keeps the health of a quiet site from changing between its requests."""

@@ -1,5 +1,6 @@
 """The health of a job whose runs go to warm workers. Pure."""
 
+from nomadpy.feature_state.warm_runs import WORKERS
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs import run as run_states
 from nomadpy.models.jobs.health import SCALED_TO_ZERO, JobHealth, LastRun
@@ -8,7 +9,7 @@ from nomadpy.models.jobs.run import Run, Workers
 from nomadpy.models.jobs.workers import workers_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import ordered, select
-from nomadpy.state.schema import JOB_HEALTH, RUNS, WORKERS, RunPhase
+from nomadpy.state.schema import JOB_HEALTH, RUNS, RunPhase
 
 
 def health_of_workers(

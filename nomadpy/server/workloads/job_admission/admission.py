@@ -9,6 +9,8 @@ from typing import Any
 import msgspec
 
 from nomadpy.acl.permissions import NOTHING, Rights
+from nomadpy.feature_state.alerts import channel_of
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.canonical.canonicalize import canonicalize
 from nomadpy.jobspec.dependencies import (
@@ -46,8 +48,7 @@ from nomadpy.server.workloads.job_admission.task_networks import (
 from nomadpy.server.workloads.job_admission.teams import with_team_defaults
 from nomadpy.server.workloads.job_admission.unsupported import refused, without_effect
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables import port_claims, restore_mode, run_notices
-from nomadpy.state.tables.node_subnets import cluster_network
+from nomadpy.state.tables import port_claims, restore_mode
 
 
 class Admitted(msgspec.Struct, frozen=True):
@@ -226,7 +227,7 @@ def region_errors(block: Multiregion, job_type: str, settings: ServerSettings) -
 
 def _missing_channel(snapshot: Snapshot, job: Job) -> list[str]:
     name = job.run_policy.notify if job.run_policy else ""
-    if not name or run_notices.channel_of(snapshot, (job.namespace, name)):
+    if not name or channel_of(snapshot, (job.namespace, name)):
         return []
     advice = "results wait until you add it with `nomadpy alerts channel add -type runs`"
     return [f"this namespace has no runs channel named {go_quote(name)}; {advice}"]

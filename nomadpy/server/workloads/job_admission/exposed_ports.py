@@ -1,10 +1,10 @@
 """Check services that a proxy or a route exposes on a port number instead of a port label."""
 
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.network.ingress import has_routing_tags
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.node_subnets import cluster_network
 from nomadpy.state.tables.service_blocks import has_own_network, service_blocks
 
 

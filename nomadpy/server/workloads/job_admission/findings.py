@@ -6,6 +6,7 @@ from collections.abc import Callable
 from nomadpy.acl.permission_cache import SharedRights
 from nomadpy.acl.permissions import Rights
 from nomadpy.acl.workload import Workload, WorkloadRights
+from nomadpy.feature_state.catalog.claims import older_rival
 from nomadpy.jobspec.findings.blocks import Block
 from nomadpy.jobspec.findings.cluster import Cluster
 from nomadpy.jobspec.findings.report import findings
@@ -17,7 +18,6 @@ from nomadpy.server.access.identity.workloads import bound_policies
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.workloads.job_admission.similar_jobs import JobShape
-from nomadpy.state.catalog.claims import older_rival
 from nomadpy.state.engine.snapshot import Snapshot
 
 NODES_NOT_CHECKED = (

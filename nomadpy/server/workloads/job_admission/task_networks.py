@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.network.node_subnets import isolates_namespaces
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.envelope import DEFAULT_NAMESPACE
 from nomadpy.models.jobs.job import Job, TaskGroup, proxied_services_of
@@ -12,7 +13,6 @@ from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.network.service_tags import private_labels
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables.node_subnets import isolates_namespaces
 from nomadpy.state.tables.service_blocks import has_own_network
 
 _CONTAINER_DRIVERS = ("docker", "podman")

@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nomadpy.acl.principal import Principal
+from nomadpy.feature_state.warm_runs import WarmRunStart
 from nomadpy.fsm import commands
 from nomadpy.jobspec.caller_templates import check_untrusted_caller
 from nomadpy.jobspec.children import dispatched
@@ -89,9 +90,7 @@ async def admit_run(
     return child
 
 
-def start_without_child(
-    core: Core, parent: Job, request: RunRequest
-) -> commands.WarmRunStart | None:
+def start_without_child(core: Core, parent: Job, request: RunRequest) -> WarmRunStart | None:
     """Return the command for a run that a feature takes over, or None if it needs a child job. Raises NomadError."""
     for starter in core.extensions.run_starters:
         if command := starter(parent, request):

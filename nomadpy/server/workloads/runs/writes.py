@@ -6,6 +6,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
+from nomadpy.feature_state.warm_runs import WarmRunStart
 from nomadpy.fsm import commands
 from nomadpy.jobspec.canonical.implicit_constraints import INPUT_FILES
 from nomadpy.jobspec.children import relaunched
@@ -180,7 +181,7 @@ class RunWrites:
         inputs: Sequence[RunFile],
         *,
         previous: StoredRun | None = None,
-    ) -> commands.RunStart | commands.WarmRunStart:
+    ) -> commands.RunStart | WarmRunStart:
         """Admit a run. request: None to repeat a periodic launch. previous: the run that it retries."""
         core = self._core
         try:
@@ -248,9 +249,7 @@ def _with_inputs(child: Job, inputs: Sequence[RunFile]) -> Job:
     )
 
 
-def _with_warm_inputs(
-    command: commands.WarmRunStart, inputs: Sequence[RunFile]
-) -> commands.WarmRunStart:
+def _with_warm_inputs(command: WarmRunStart, inputs: Sequence[RunFile]) -> WarmRunStart:
     if not inputs:
         return command
     size = command.size + 2 * len(msgspec.msgpack.encode(inputs))

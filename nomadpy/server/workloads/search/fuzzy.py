@@ -5,6 +5,7 @@ The search scans every object, off the event loop. Only the number of results is
 
 from collections.abc import Iterator
 
+from nomadpy.feature_state.csi import plugin_refs
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.job import Job
@@ -24,7 +25,6 @@ from nomadpy.server.workloads.search.prefix import (
     permitted,
 )
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.csi import plugin_refs
 
 LIMIT = 100
 """The maximum number of results per object type."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 
+from nomadpy.feature_state.csi import plugin_refs
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.replies import SearchResponse
@@ -13,7 +14,6 @@ from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.visibility import visible_namespaces, visible_pools, visible_to
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables.csi import plugin_refs
 
 LIMIT = 20
 CONTEXTS = (

@@ -8,6 +8,7 @@ import msgspec
 import msgspec.inspect as types
 import pytest
 
+from nomadpy.feature_state.frameworks.schema import FRAMEWORK_TASKS
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.feature_state.releases.schema import RELEASE_PARTS, RELEASES
 from nomadpy.models.allocations.allocation import Allocation
@@ -105,7 +106,7 @@ def test_a_redacted_snapshot_has_no_planted_secret(tmp_path, capsys):
             (schema.SERVICES, None),
             (schema.SERVICE_DETAILS, None),
             (schema.HOST_VOLUMES, None),
-            (schema.FRAMEWORK_TASKS, None),
+            (FRAMEWORK_TASKS, None),
         ):
             row = planted(types.type_info(spec.row_type))
             tx.put(spec, planted(types.type_info(spec.key_type)) if key is None else key, row)

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nomadpy.feature_state.auth_methods import ACLAuthMethodUpsert
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands
 from nomadpy.fsm.apply import StateMachine
@@ -138,7 +139,7 @@ def test_cluster_credentials_are_hidden_and_redacted(
             token=OneTimeToken(one_time_secret_id=secrets[1], accessor_id="t1", expires_ns=9)
         ),
         commands.NodeRegister(node=Node(id="n1", secret_id=secrets[2])),
-        commands.ACLAuthMethodUpsert(methods=[AuthMethod(name="m1", config=config)]),
+        ACLAuthMethodUpsert(methods=[AuthMethod(name="m1", config=config)]),
     )
     assert [secret for secret in secrets if secret.encode() not in _state(path)] == []
     tables = printed_tables(capsys, str(path))

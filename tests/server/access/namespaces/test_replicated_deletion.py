@@ -2,11 +2,12 @@
 
 import pytest
 
-from nomadpy.fsm.commands import ImagePush, Replicate
+from nomadpy.feature_state.images import IMAGES, ImagePush
+from nomadpy.feature_state.regions import Replicate
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.cluster.regions import SharedRows
 from nomadpy.models.images import Blob, Image
-from nomadpy.state.schema import IMAGES, NAMESPACES
+from nomadpy.state.schema import NAMESPACES
 from tests.support.server.server_world import running
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nomadpy.backups.access import CHECK_TIMEOUT_S
 from nomadpy.backups.s3 import ATTEMPTS, CONNECT_TIMEOUT_S
 from nomadpy.doctor.cluster import check_backup_status
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.calls.volume_backups import VolumeTaskReply
@@ -25,7 +26,6 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.storage.backup_policy import policy_of, verified_snapshots
 from nomadpy.server.storage.volume_operations import schedule
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 from tests.support.server.acl_world import managed
 from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
 from tests.support.server.server_world import body, job, running

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from nomadpy.backups.keys import next_keys
 from nomadpy.backups.retirement import keys_marker, server_marker
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models import calls
 from nomadpy.models.cluster.backup_calls import (
     BackupWrite,
@@ -26,7 +27,6 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.backups import fence
 from nomadpy.server.applications.backups.state_backups import StateBackups
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import ALERTS
 from tests.support.server.backup_policy import STORAGE, SimulatedBucket, enable
 from tests.support.server.volume_storage import storage
 

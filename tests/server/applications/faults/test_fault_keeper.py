@@ -237,7 +237,7 @@ async def test_a_node_fault_is_quiet_unless_the_node_stays_away_after_it():
 
 async def test_the_number_of_faults_and_of_their_allocations_is_limited(monkeypatch):
     monkeypatch.setattr("nomadpy.server.applications.faults.targets.MAX_ALLOCATIONS", 1)
-    monkeypatch.setattr("nomadpy.state.tables.service_faults.MAX_ACTIVE", 1)
+    monkeypatch.setattr("nomadpy.feature_state.service_faults.MAX_ACTIVE", 1)
     async with cluster() as world:
         with pytest.raises(InvalidRequestError, match="choose one replica"):
             await start(world, "cut=web")

@@ -5,6 +5,59 @@ from base64 import b64encode
 import msgspec
 import pytest
 
+from nomadpy.feature_state.alerts import (
+    AlertChannelSet,
+    AlertDelivery,
+    AlertNoticesUpdate,
+    AlertSilenceSet,
+    AlertsUpdate,
+    RunNoticesSent,
+)
+from nomadpy.feature_state.auth_methods import (
+    ACLAuthMethodDelete,
+    ACLAuthMethodUpsert,
+    ACLBindingRuleDelete,
+    ACLBindingRuleUpsert,
+)
+from nomadpy.feature_state.backups import BackupRecordsUpdate
+from nomadpy.feature_state.catalog.commands import (
+    CatalogCheckUpdate,
+    CatalogDeregister,
+    CatalogRegister,
+)
+from nomadpy.feature_state.csi import CSIAttachmentSet, CSIVolumeDelete, CSIVolumeSet
+from nomadpy.feature_state.frameworks.commands import (
+    ExecutorLaunch,
+    ExecutorReport,
+    FrameworkAcknowledge,
+    FrameworkDelete,
+    FrameworkKill,
+    FrameworkRoleDelete,
+    FrameworkRoleUpsert,
+    FrameworkUpsert,
+)
+from nomadpy.feature_state.images import ImageDelete, ImagePush, ImageUpdate
+from nomadpy.feature_state.job_policies import JobPolicyDelete, JobPolicyUpsert
+from nomadpy.feature_state.kv.commands import (
+    KVApply,
+    KVReseal,
+    LockDelayEnd,
+    SessionCreate,
+    SessionInvalidate,
+)
+from nomadpy.feature_state.network.commands import (
+    AllocAddressBind,
+    ClusterNetworkSet,
+    SubnetClaim,
+    SubnetRelease,
+)
+from nomadpy.feature_state.node_pool_scaling.state import PoolScalingSet
+from nomadpy.feature_state.recommendations import (
+    RecommendationDelete,
+    RecommendationUpsert,
+    UsageRecord,
+)
+from nomadpy.feature_state.regions import RegionServersSet, Replicate
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.feature_state.releases.commands import (
     ReleasesDelete,
@@ -14,6 +67,16 @@ from nomadpy.feature_state.releases.commands import (
     StackDelete,
     StackMigrate,
 )
+from nomadpy.feature_state.run_blobs import RunBlobsDelete, RunBlobsMove, RunBlobsStore
+from nomadpy.feature_state.service_faults import ServiceFaultSet
+from nomadpy.feature_state.volume_operations.commands import (
+    HostVolumeOperationSet,
+    HostVolumeOperationsSet,
+    VolumeReplicasWrite,
+    VolumeReplicationSet,
+)
+from nomadpy.feature_state.warm_runs import WarmQueueAdvance, WarmRunStart, WorkersReport
+from nomadpy.feature_state.web_certificates import WebCertificatesWrite
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.codec import commands_of
 from nomadpy.models.access.auth_method import (
@@ -84,11 +147,11 @@ BEFORE: list[c.Command] = [
             for t in sample_command(c.ACLTokenUpsert).tokens
         ]
     ),
-    c.ACLAuthMethodUpsert(methods=[_METHOD]),
-    sample_command(c.ACLBindingRuleUpsert),
+    ACLAuthMethodUpsert(methods=[_METHOD]),
+    sample_command(ACLBindingRuleUpsert),
     sample_command(c.QuotaUpsert),
-    sample_command(c.JobPolicyUpsert),
-    sample_command(c.FrameworkUpsert),
+    sample_command(JobPolicyUpsert),
+    sample_command(FrameworkUpsert),
     sample_command(c.NamespaceUpsert),
     c.ServiceReport(node_id="n1", services={"a1": [_SERVICE]}),
 ]
@@ -193,10 +256,10 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.Checkpoint), ""),
     (c.LogFormatSet(version=2), ""),
     (sample_command(c.HostVolumeUpsert), "HostVolumeRegistered: HostVolume/v1"),
-    (sample_command(c.HostVolumeOperationSet), "HostVolumeOperationUpdated: HostVolume/v1"),
-    (sample_command(c.HostVolumeOperationsSet), "HostVolumeOperationUpdated: HostVolume/v1"),
-    (sample_command(c.VolumeReplicationSet), "HostVolumeRegistered: HostVolume/v1"),
-    (sample_command(c.VolumeReplicasWrite), ""),
+    (sample_command(HostVolumeOperationSet), "HostVolumeOperationUpdated: HostVolume/v1"),
+    (sample_command(HostVolumeOperationsSet), "HostVolumeOperationUpdated: HostVolume/v1"),
+    (sample_command(VolumeReplicationSet), "HostVolumeRegistered: HostVolume/v1"),
+    (sample_command(VolumeReplicasWrite), ""),
     (sample_command(c.HostVolumeDelete), "HostVolumeDeleted: HostVolume/v1"),
     (sample_command(c.VolumeClaimDelete), ""),
     (
@@ -249,10 +312,10 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.ACLRoleDelete), "ACLRoleDeleted: ACLRole/r1"),
     (sample_command(c.OneTimeTokenUpsert), ""),
     (sample_command(c.OneTimeTokenDelete, secret_id=""), ""),
-    (c.ACLAuthMethodUpsert(methods=[_METHOD]), "ACLAuthMethodUpserted: ACLAuthMethod/sso"),
-    (sample_command(c.ACLAuthMethodDelete), "ACLAuthMethodDeleted: ACLAuthMethod/sso"),
-    (sample_command(c.ACLBindingRuleUpsert), "ACLBindingRuleUpserted: ACLBindingRule/b1"),
-    (sample_command(c.ACLBindingRuleDelete), "ACLBindingRuleDeleted: ACLBindingRule/b1"),
+    (ACLAuthMethodUpsert(methods=[_METHOD]), "ACLAuthMethodUpserted: ACLAuthMethod/sso"),
+    (sample_command(ACLAuthMethodDelete), "ACLAuthMethodDeleted: ACLAuthMethod/sso"),
+    (sample_command(ACLBindingRuleUpsert), "ACLBindingRuleUpserted: ACLBindingRule/b1"),
+    (sample_command(ACLBindingRuleDelete), "ACLBindingRuleDeleted: ACLBindingRule/b1"),
     (sample_command(c.NamespaceUpsert), ""),
     (sample_command(c.NamespaceDelete), ""),
     (sample_command(c.QuotaUpsert), ""),
@@ -267,22 +330,22 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.CertificatesRevoke), ""),
     (sample_command(c.CARotationStart), ""),
     (sample_command(c.CARotationStep), ""),
-    (sample_command(c.JobPolicyUpsert), ""),
-    (sample_command(c.JobPolicyDelete), ""),
-    (sample_command(c.RegionServersSet), ""),
-    (sample_command(c.Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
-    (sample_command(c.RecommendationUpsert), ""),
-    (sample_command(c.RecommendationDelete), ""),
-    (sample_command(c.UsageRecord), ""),
-    (sample_command(c.PoolScalingSet), ""),
-    (sample_command(c.FrameworkUpsert), ""),
-    (sample_command(c.FrameworkRoleUpsert), ""),
-    (sample_command(c.FrameworkRoleDelete), ""),
-    (sample_command(c.FrameworkAcknowledge), ""),
-    (sample_command(c.ExecutorLaunch), ""),
-    (sample_command(c.ExecutorReport), ""),
-    (sample_command(c.FrameworkKill), "AllocationUpdateDesiredStatus: Allocation/a7"),
-    (sample_command(c.FrameworkDelete), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (sample_command(JobPolicyUpsert), ""),
+    (sample_command(JobPolicyDelete), ""),
+    (sample_command(RegionServersSet), ""),
+    (sample_command(Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
+    (sample_command(RecommendationUpsert), ""),
+    (sample_command(RecommendationDelete), ""),
+    (sample_command(UsageRecord), ""),
+    (sample_command(PoolScalingSet), ""),
+    (sample_command(FrameworkUpsert), ""),
+    (sample_command(FrameworkRoleUpsert), ""),
+    (sample_command(FrameworkRoleDelete), ""),
+    (sample_command(FrameworkAcknowledge), ""),
+    (sample_command(ExecutorLaunch), ""),
+    (sample_command(ExecutorReport), ""),
+    (sample_command(FrameworkKill), "AllocationUpdateDesiredStatus: Allocation/a7"),
+    (sample_command(FrameworkDelete), "AllocationUpdateDesiredStatus: Allocation/a7"),
     (
         c.ServiceReport(
             node_id="n1", services={"a1": [msgspec.structs.replace(_SERVICE, id="svc2")]}
@@ -295,8 +358,8 @@ EXPECTED: list[tuple[c.Command, str]] = [
         "JobHealthUpdated: JobHealth/web",
     ),
     (sample_command(c.HealthNotificationsDelivered), ""),
-    (sample_command(c.KVApply), ""),
-    (sample_command(c.KVReseal), ""),
+    (sample_command(KVApply), ""),
+    (sample_command(KVReseal), ""),
     (sample_command(c.ClusterSettingsWrite), ""),
     (sample_command(c.RunStart), "JobRegistered: Job/etl/dispatch-1 Evaluation/e9"),
     (sample_command(ReleaseWrite), "JobRegistered: Job/shop-web"),
@@ -307,43 +370,43 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(StackDelete), ""),
     (sample_command(c.RunCancel), ""),
     (sample_command(c.RunsCancel), ""),
-    (sample_command(c.WarmRunStart), ""),
-    (sample_command(c.WorkersReport), ""),
-    (sample_command(c.WarmQueueAdvance), ""),
+    (sample_command(WarmRunStart), ""),
+    (sample_command(WorkersReport), ""),
+    (sample_command(WarmQueueAdvance), ""),
     (sample_command(c.RunsDelete), ""),
     (sample_command(c.RunsArchive), ""),
     (sample_command(c.RunSegmentCompact), ""),
     (sample_command(c.RunSegmentsDelete), ""),
-    (sample_command(c.RunNoticesSent), ""),
-    (sample_command(c.ServiceFaultSet), ""),
+    (sample_command(RunNoticesSent), ""),
+    (sample_command(ServiceFaultSet), ""),
     (sample_command(c.ClockRewind), ""),
-    (sample_command(c.BackupRecordsUpdate), ""),
-    (sample_command(c.AlertsUpdate), "AlertUpdated: Alert/a1"),
-    (sample_command(c.AlertChannelSet), ""),
-    (sample_command(c.AlertNoticesUpdate), ""),
-    (sample_command(c.AlertDelivery), ""),
-    (sample_command(c.AlertSilenceSet), ""),
-    (sample_command(c.WebCertificatesWrite), ""),
-    (sample_command(c.ImagePush), ""),
-    (sample_command(c.ImageUpdate), ""),
-    (sample_command(c.ImageDelete), ""),
-    (sample_command(c.RunBlobsStore), ""),
-    (sample_command(c.RunBlobsMove), ""),
-    (sample_command(c.RunBlobsDelete), ""),
+    (sample_command(BackupRecordsUpdate), ""),
+    (sample_command(AlertsUpdate), "AlertUpdated: Alert/a1"),
+    (sample_command(AlertChannelSet), ""),
+    (sample_command(AlertNoticesUpdate), ""),
+    (sample_command(AlertDelivery), ""),
+    (sample_command(AlertSilenceSet), ""),
+    (sample_command(WebCertificatesWrite), ""),
+    (sample_command(ImagePush), ""),
+    (sample_command(ImageUpdate), ""),
+    (sample_command(ImageDelete), ""),
+    (sample_command(RunBlobsStore), ""),
+    (sample_command(RunBlobsMove), ""),
+    (sample_command(RunBlobsDelete), ""),
     (sample_command(c.LeaseSet), ""),
-    (sample_command(c.CSIVolumeSet), "CSIVolumeRegistered: CSIVolume/db"),
-    (sample_command(c.CSIVolumeDelete), "CSIVolumeDeregistered: CSIVolume/db"),
-    (sample_command(c.CSIAttachmentSet), ""),
-    (sample_command(c.SessionCreate), ""),
-    (sample_command(c.SessionInvalidate), ""),
-    (sample_command(c.LockDelayEnd), ""),
-    (sample_command(c.ClusterNetworkSet), ""),
-    (sample_command(c.SubnetClaim), ""),
-    (sample_command(c.SubnetRelease), ""),
-    (sample_command(c.AllocAddressBind), ""),
-    (sample_command(c.CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
-    (sample_command(c.CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
-    (sample_command(c.CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
+    (sample_command(CSIVolumeSet), "CSIVolumeRegistered: CSIVolume/db"),
+    (sample_command(CSIVolumeDelete), "CSIVolumeDeregistered: CSIVolume/db"),
+    (sample_command(CSIAttachmentSet), ""),
+    (sample_command(SessionCreate), ""),
+    (sample_command(SessionInvalidate), ""),
+    (sample_command(LockDelayEnd), ""),
+    (sample_command(ClusterNetworkSet), ""),
+    (sample_command(SubnetClaim), ""),
+    (sample_command(SubnetRelease), ""),
+    (sample_command(AllocAddressBind), ""),
+    (sample_command(CatalogRegister), "ServiceRegistration: Service/_external:rds:db1"),
+    (sample_command(CatalogDeregister), "ServiceDeregistration: Service/_external:rds:db1"),
+    (sample_command(CatalogCheckUpdate), "ServiceRegistration: Service/_external:rds:db1"),
 ]
 """A command, and the type and objects of the events that it causes after BEFORE."""
 
@@ -356,13 +419,13 @@ _TASK = FrameworkTask(
 )
 _LAUNCH = c.PlanResults(plans=[plan(alloc("a7", job=job()), tasks=[_TASK])])
 FIRST = {
-    c.CSIVolumeDelete: sample_command(c.CSIVolumeSet),
-    c.CSIAttachmentSet: sample_command(c.CSIVolumeSet),
-    c.SubnetClaim: sample_command(c.ClusterNetworkSet),
-    c.FrameworkKill: _LAUNCH,
-    c.FrameworkDelete: _LAUNCH,
-    c.CatalogDeregister: sample_command(c.CatalogRegister),
-    c.CatalogCheckUpdate: sample_command(c.CatalogRegister),
+    CSIVolumeDelete: sample_command(CSIVolumeSet),
+    CSIAttachmentSet: sample_command(CSIVolumeSet),
+    SubnetClaim: sample_command(ClusterNetworkSet),
+    FrameworkKill: _LAUNCH,
+    FrameworkDelete: _LAUNCH,
+    CatalogDeregister: sample_command(CatalogRegister),
+    CatalogCheckUpdate: sample_command(CatalogRegister),
     c.DeploymentPromote: c.DeploymentAllocHealth(deployment_id="d1", healthy=["a1"]),
 }
 """Per-command setup that would change the events of other commands."""

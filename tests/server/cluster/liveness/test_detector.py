@@ -7,7 +7,10 @@ import pytest
 
 from nomadpy.agent.servers.link import Attachments, caller_of_servers
 from nomadpy.agent.servers.server_list import ServerList
-from nomadpy.fsm import commands
+from nomadpy.feature_state.kv.commands import SessionCreate
+from nomadpy.feature_state.kv.schema import SESSIONS
+from nomadpy.feature_state.network.dns_names import names_of
+from nomadpy.feature_state.network.proxied_services import direct_instances
 from nomadpy.models import calls
 from nomadpy.models.consul.sessions import NODE_CHECK, Session
 from nomadpy.models.envelope import QueryOptions
@@ -18,9 +21,6 @@ from nomadpy.rpc.pool import Pool
 from nomadpy.runtime.entropy import SeededEntropy
 from nomadpy.runtime.errors import ConflictError, ConnectionLostError, NomadError
 from nomadpy.server.integrations.catalog.view import View
-from nomadpy.state import schema
-from nomadpy.state.tables.dns_names import names_of
-from nomadpy.state.tables.proxies import direct_instances
 from tests.support.server.server_world import job, running
 
 
@@ -168,14 +168,14 @@ async def test_a_brief_outage_ends_no_session_and_replaces_nothing():
             node_id=hosts[0].node.id,
             node_checks=(NODE_CHECK,),
         )
-        await world.leader.server.core.propose(commands.SessionCreate(session=session))
+        await world.leader.server.core.propose(SessionCreate(session=session))
         hosts[0].isolate()
         await world.until(lambda: is_suspect(hosts[0].stored))
         world.cluster.network.heal()
         await world.until(lambda: not is_suspect(hosts[0].stored), seconds=10)
         assert await discovered(world) == {1, 2, 3}
         assert (await world.get(jobs.HEALTH, "web"))["State"] == "healthy"
-        assert len(world.state.rows(schema.SESSIONS)) == 1
+        assert len(world.state.rows(SESSIONS)) == 1
         assert len(list(world.state.allocs())) == 3
 
 

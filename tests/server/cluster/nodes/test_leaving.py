@@ -2,12 +2,12 @@
 
 import asyncio
 
+from nomadpy.feature_state.network.schema import NODE_SUBNETS
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import RebootReport
 from nomadpy.models.nodes.node import DrainSpec, HostVolumeInfo
 from nomadpy.rpc.methods import nodes
 from nomadpy.rpc.methods.alerts import NODE_REBOOT
-from nomadpy.state.schema import NODE_SUBNETS
 from tests.server.networking.network.test_subnets import claim, configure
 from tests.support.server.alert_world import alerts
 from tests.support.server.server_world import job, running

@@ -2,9 +2,9 @@
 
 import asyncio
 
+from nomadpy.feature_state.kv.schema import KV
 from nomadpy.models.calls import Write
 from nomadpy.rpc.methods import keyring
-from nomadpy.state import schema
 from tests.server.access.variables.test_variables import Client as VariableClient
 from tests.server.cluster.snapshots.test_snapshots import restore, save
 from tests.support.server.kv_client import SECOND, KVClient
@@ -115,7 +115,7 @@ async def test_sessions_end_if_the_snapshot_lacks_their_namespace_or_nothing_wou
         assert warning.splitlines()[1:] == ['  key "timed" in namespace default']
         assert await store.sessions() == [timed]
         assert await holder(store, "without-ttl") is None
-        assert not world.state.rows(schema.KV).count("locked", "team")
+        assert not world.state.rows(KV).count("locked", "team")
 
 
 async def test_a_snapshot_of_another_cluster_brings_its_locks():

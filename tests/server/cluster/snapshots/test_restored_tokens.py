@@ -4,6 +4,7 @@ import hashlib
 
 import pytest
 
+from nomadpy.feature_state.regions import COPIES
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm import commands as c
 from nomadpy.fsm.apply import StateMachine
@@ -87,9 +88,9 @@ def test_tokens_from_another_region_are_still_recorded_as_copies():
     cluster = Cluster()
     old, new = (schema.ACL_TOKENS.name, "old"), (schema.ACL_TOKENS.name, "new")
     with cluster.write() as tx:
-        tx.put(schema.COPIES, old, "east")
+        tx.put(COPIES, old, "east")
     saved = cluster.save()
     with cluster.write() as tx:
-        tx.delete(schema.COPIES, old)
-        tx.put(schema.COPIES, new, "east")
-    assert dict(cluster.restore(saved).rows(schema.COPIES).items()) == {new: "east"}
+        tx.delete(COPIES, old)
+        tx.put(COPIES, new, "east")
+    assert dict(cluster.restore(saved).rows(COPIES).items()) == {new: "east"}

@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
+from nomadpy.feature_state.catalog import upkeep
+from nomadpy.feature_state.catalog.schema import NAME_CLAIMS
 from nomadpy.models import calls
 from nomadpy.models.consul.catalog import CheckState, ServiceDetails, TaggedAddress
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.rpc.methods import catalog, service_registrations
 from nomadpy.runtime.errors import InvalidRequestError
-from nomadpy.state import schema
-from nomadpy.state.catalog import upkeep
 from tests.support.server.catalog_world import client, ports, put, share
 from tests.support.server.server_world import FakeNode, World, job, running
 
@@ -139,4 +139,4 @@ async def test_names_that_differ_in_every_allocation_do_not_pile_up(
         for number in range(5):
             await report(world, node, service(f"web-{number}"))
             await report(world, node)
-        assert len(world.state.rows(schema.NAME_CLAIMS)) == kept
+        assert len(world.state.rows(NAME_CLAIMS)) == kept

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nomadpy.feature_state.catalog import external
 from nomadpy.fsm import commands
 from nomadpy.models.access.acl import JobACL
 from nomadpy.models.calls import SignIdentitiesRequest
@@ -19,7 +20,6 @@ from nomadpy.runtime.errors import (
     TooLargeError,
 )
 from nomadpy.server.integrations.catalog import requests
-from nomadpy.state.catalog import external
 from tests.support.server.acl_world import managed
 from tests.support.server.catalog_world import ADDRESS, client, ports, put, statuses
 from tests.support.server.server_world import World, job, running

@@ -5,6 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from nomadpy.feature_state.kv import sessions
+from nomadpy.feature_state.kv.schema import SESSIONS
 from nomadpy.fsm import commands
 from nomadpy.models.calls import ServiceReport
 from nomadpy.models.consul.catalog import CheckState, ServiceDetails
@@ -12,8 +14,6 @@ from nomadpy.models.jobs.service import ReportedService
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.integrations.kv.session_timers import SessionTimers
-from nomadpy.state import schema
-from nomadpy.state.kv import sessions
 from tests.support.server.kv_client import SECOND, KVClient
 from tests.support.server.server_world import body, job, running
 
@@ -146,7 +146,7 @@ async def test_sessions_are_private_to_their_namespace_and_limited(monkeypatch):
         await other.destroy(session)
         assert await other.sessions() == []
         await other.session()
-        assert len(world.state.rows(schema.SESSIONS)) == 2
+        assert len(world.state.rows(SESSIONS)) == 2
 
 
 async def test_a_session_that_has_ended_cannot_take_a_lock():
@@ -165,7 +165,7 @@ async def test_a_session_past_its_deadline_is_not_renewed_while_its_end_is_uncom
         await world.node()
         session_id = await KVClient(world).session(ttl="10s")
         state = world.state
-    session = state.rows(schema.SESSIONS).get(("default", session_id))
+    session = state.rows(SESSIONS).get(("default", session_id))
     core = Mock()
     core.clock.monotonic.return_value = 0
     timers = SessionTimers(core)

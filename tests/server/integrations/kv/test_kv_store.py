@@ -6,6 +6,8 @@ import random
 
 import pytest
 
+from nomadpy.feature_state.kv import entries, lookup, operations
+from nomadpy.feature_state.kv.schema import KV, KV_TOMBSTONES, SESSIONS
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import calls
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
@@ -19,9 +21,7 @@ from nomadpy.runtime.errors import (
 )
 from nomadpy.server.integrations.kv import writes
 from nomadpy.server.kernel.reads.query import Queries
-from nomadpy.state import schema
 from nomadpy.state.engine.table import values
-from nomadpy.state.kv import entries, lookup, operations
 from nomadpy.state.persistence import archive, persist
 from tests.support.server.kv_client import KVClient
 from tests.support.server.server_world import body, running
@@ -36,7 +36,7 @@ async def kv_store():
 
 
 def root_keys_in_use(world):
-    return {entry.sealed.key_id for entry in values(world.state.rows(schema.KV))}
+    return {entry.sealed.key_id for entry in values(world.state.rows(KV))}
 
 
 async def test_values_are_not_in_snapshots_or_remembered_results():
@@ -149,7 +149,7 @@ async def test_indexes_advance_with_every_changed_result_and_never_go_back(monke
                     query,
                 )
                 last[query] = response
-        assert len(store.world.state.rows(schema.KV_TOMBSTONES)) <= 2 * 3
+        assert len(store.world.state.rows(KV_TOMBSTONES)) <= 2 * 3
 
 
 async def test_shared_keys_are_a_fallback_and_writes_stay_in_the_callers_namespace():
@@ -208,7 +208,7 @@ async def test_keys_count_toward_the_quota_and_keep_their_namespace():
         await team.session()
         await team.apply("delete-tree", "")
         await store.world.write(namespaces.DELETE, "team")
-        for table in (schema.SESSIONS, schema.KV_TOMBSTONES):
+        for table in (SESSIONS, KV_TOMBSTONES):
             assert not len(store.world.state.rows(table))
         for request in (team.put("a"), team.get("a")):
             with pytest.raises(InvalidRequestError, match='namespace "team" does not exist'):

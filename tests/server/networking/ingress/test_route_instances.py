@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from nomadpy.agent.services.addresses import Place
 from nomadpy.agent.services.registrations import registration_of
+from nomadpy.feature_state.network.proxied_services import at_own_port
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import AllocNetworkStatus
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.rpc.methods import service_registrations
 from nomadpy.state.tables import proxies
-from nomadpy.state.tables.service_blocks import at_own_port
 from tests.server.networking.ingress.test_route_table import (
     BOTH,
     HOST,

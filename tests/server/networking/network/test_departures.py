@@ -9,14 +9,14 @@ from nomadpy.agent.resets.connections import Connection
 from nomadpy.agent.resets.resetter import PROBE_S, ConnectionResetter
 from nomadpy.agent.resets.sockets import TcpSocket
 from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.feature_state.network.node_subnets import node_subnet
+from nomadpy.feature_state.network.virtual_addresses import virtual_address
 from nomadpy.fsm import commands
 from nomadpy.models.calls import JobDeregister, ProxyTableRequest
 from nomadpy.models.calls.departures import BOOT_ATTRIBUTE
 from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.network.service_tags import RESET_TAG
 from nomadpy.rpc.methods import jobs, proxies
-from nomadpy.state.tables.node_subnets import node_subnet
-from nomadpy.state.tables.virtual_addresses import virtual_address
 from tests.support.server.network_world import BRIDGE, two_clients
 from tests.support.server.server_world import SECOND, job
 

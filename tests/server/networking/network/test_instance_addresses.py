@@ -2,6 +2,8 @@
 
 import pytest
 
+from nomadpy.feature_state.network.instance_addresses import for_dns, for_proxy
+from nomadpy.feature_state.network.schema import ALLOC_ENDPOINTS, NODE_SUBNETS
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.allocations.allocation import Allocation, AllocNetworkStatus
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -18,7 +20,6 @@ from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.proxy import ProxiedInstance, reachable_instances
 from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
-from nomadpy.state.tables.instance_addresses import for_dns, for_proxy
 
 LOCAL, CLUSTER, HOST = "172.26.64.2", "10.160.0.2", "192.168.0.1"
 
@@ -56,10 +57,8 @@ def addresses(
                 job_id="j",
                 profile=Profile(namespace="default", job="j"),
             )
-            tx.put(schema.ALLOC_ENDPOINTS, CLUSTER, endpoint)
-        tx.put(
-            schema.NODE_SUBNETS, "10.160.0.0/24", NodeSubnet(subnet="10.160.0.0/24", node_id="own")
-        )
+            tx.put(ALLOC_ENDPOINTS, CLUSTER, endpoint)
+        tx.put(NODE_SUBNETS, "10.160.0.0/24", NodeSubnet(subnet="10.160.0.0/24", node_id="own"))
     row = ServiceRegistration(alloc_id="a", node_id="own", address=address, port=port)
     instance = view(
         store.snapshot(), row, ProxiedInstance(id="", address=address, port=port, node_id="own")

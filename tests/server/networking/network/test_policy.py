@@ -7,6 +7,9 @@ import pytest
 from nomadpy.agent.alloc_dir.name_files import resolv_conf, virtual_domain
 from nomadpy.agent.dns.directory import Directory
 from nomadpy.agent.policy.holds import to_hold
+from nomadpy.feature_state.network.dns_names import names_of
+from nomadpy.feature_state.network.proxied_services import table_of
+from nomadpy.feature_state.network.virtual_addresses import virtual_address
 from nomadpy.models import calls
 from nomadpy.models.jobs.resources import DNSConfig
 from nomadpy.models.network.overlay import Endpoint
@@ -20,9 +23,6 @@ from nomadpy.runtime.errors import (
     ValidationError,
 )
 from nomadpy.server.networking.network.reachability import check
-from nomadpy.state.tables import proxies
-from nomadpy.state.tables.dns_names import names_of
-from nomadpy.state.tables.virtual_addresses import virtual_address
 from tests.support.server.network_world import BRIDGE, two_clients
 from tests.support.server.server_world import job, running
 
@@ -109,11 +109,11 @@ async def test_the_proxy_does_not_connect_to_another_namespaces_allocation_for_a
         relay = await second.start("relay", "10.160.1.2", "other", services=[service])
         for address, count in (("10.160.1.2", 1), ("10.160.0.2", 0), ("::ffff:10.160.0.2", 0)):
             await second.serve(relay, "relay", address=address, port=80)
-            assert len(proxies.table_of(world.state)[0].instances) == count
+            assert len(table_of(world.state)[0].instances) == count
         # The node's resolver turns each of these into an address, so the node has to check it.
         for address in ("db.example.org", "10.160.2", "012.160.0.2"):
             await second.serve(relay, "relay", address=address, port=80)
-            (instance,) = proxies.table_of(world.state)[0].instances
+            (instance,) = table_of(world.state)[0].instances
             assert instance.forbidden_cidr == "10.160.0.0/11"
 
 
@@ -137,7 +137,7 @@ async def test_addresses_that_may_lead_to_the_proxys_own_host_are_marked(address
         service = {"Name": "relay", "PortLabel": "80", "Proxy": {"Port": 8080}}
         relay = await first.start("relay", "10.160.0.2", services=[service])
         await first.serve(relay, "relay", address=address, port=80)
-        (instance,) = proxies.table_of(world.state)[0].instances
+        (instance,) = table_of(world.state)[0].instances
         assert instance.maybe_local is marked
 
 

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from nomadpy.agent.overlay import plan
 from nomadpy.agent.overlay.membership import WIREGUARD, Member
 from nomadpy.agent.overlay.peers import PeerTable
+from nomadpy.feature_state.network import node_subnets
+from nomadpy.feature_state.network.schema import NODE_SUBNETS
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions
@@ -19,7 +21,6 @@ from nomadpy.server.networking.network.subnets import changes_since
 from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
 from nomadpy.state.engine.table import Table
-from nomadpy.state.tables import node_subnets
 from tests.support.server.server_world import running
 
 TWO_SUBNETS = ClusterNetwork(enabled=True, cidr="10.160.0.0/23")
@@ -138,7 +139,7 @@ def test_a_restore_keeps_the_subnets_of_nodes_that_joined_after_the_snapshot():
     store = cluster_of(2)
     saved = store.snapshot()
     current = cluster_of(1, store, start=2).snapshot()
-    restored = node_subnets.restored_tables(current, saved)[schema.NODE_SUBNETS.name]
+    restored = node_subnets.restored_tables(current, saved)[NODE_SUBNETS.name]
     assert restored.get("10.160.2.0/24").node_id == "n2"
 
 

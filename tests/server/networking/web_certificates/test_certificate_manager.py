@@ -9,6 +9,7 @@ import pytest
 from cryptography import x509
 
 from nomadpy.config.integrations.acme import AcmeBlock
+from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.fsm.commands import NodeAuthoritySet
 from nomadpy.models import calls
 from nomadpy.models.access.namespace import Namespace
@@ -34,7 +35,6 @@ from nomadpy.server.networking.web_certificates import orders, renewal_info
 from nomadpy.server.networking.web_certificates.order_error import ChallengeError, OrderError
 from nomadpy.server.networking.web_certificates.plan import Issuers, plan
 from nomadpy.server.workloads.health.assess import assess
-from nomadpy.state import schema
 from tests.restore.test_rewrite import rewritten
 from tests.server.cluster.snapshots.test_snapshots import restore, save
 from tests.support.server.routed_jobs import routed_job
@@ -85,7 +85,7 @@ def site(source="", host=HOST, name="web"):
 
 
 def row(world, kind="acme", name=HOST, namespace="default"):
-    row = world.state.rows(schema.WEB_CERTIFICATES).get((namespace, kind, name))
+    row = world.state.rows(WEB_CERTIFICATES).get((namespace, kind, name))
     return row or StoredCertificate(namespace="", kind=kind, name="")
 
 

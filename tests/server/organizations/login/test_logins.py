@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed448, ed25519
 
+from nomadpy.feature_state.auth_methods import ACLAuthMethodUpsert, acl_auth_method
 from nomadpy.fsm import commands
 from nomadpy.models import calls
 from nomadpy.models.access import login
@@ -135,9 +136,7 @@ async def test_token_name_and_locality_come_from_the_auth_method() -> None:
 
 async def test_token_ttl_is_capped_by_the_current_server_limit() -> None:
     async with cluster() as c:
-        await c.core.propose(
-            commands.ACLAuthMethodUpsert(methods=[_with(CI, max_token_ttl=HOUR * 90)])
-        )
+        await c.core.propose(ACLAuthMethodUpsert(methods=[_with(CI, max_token_ttl=HOUR * 90)]))
         await c.rule(bind_name="deploy")
         assert (await c.log_in())["ExpirationTTL"] == "24h0m0s"
 
@@ -353,7 +352,7 @@ async def test_api_redacts_secrets_and_updates_preserve_them() -> None:
         assert (response["MaxTokenTTL"], response["Config"]["ClockSkewLeeway"]) == ("1h0m0s", "")
         config = _with(sso.config, oidc_client_secret="redacted")
         await c.method(AuthMethod(name="sso", default=True, config=config))
-        stored = c.world.state.acl_auth_method("sso")
+        stored = acl_auth_method(c.world.state, "sso")
         assert stored is not None
         assert stored.config is not None
         assert (stored.type, stored.config.oidc_client_secret) == ("OIDC", "hidden")

@@ -10,6 +10,7 @@ import pytest
 
 from nomadpy.config.autoscaler import ScaledPool
 from nomadpy.daemon.settings import pool_rules
+from nomadpy.feature_state.node_pool_scaling.state import pool_scaling
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls import JobDeregister, NodeDrainWrite
 from nomadpy.models.nodes.node import DrainSpec
@@ -80,7 +81,7 @@ class Provider:
 
     @property
     def scaling(self):
-        return self.world.state.pool_scaling("default")
+        return pool_scaling(self.world.state, "default")
 
     async def event(self, text):
         await self.world.until(

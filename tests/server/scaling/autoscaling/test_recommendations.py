@@ -6,6 +6,7 @@ import contextlib
 import msgspec
 import pytest
 
+from nomadpy.feature_state.recommendations import RECOMMENDATIONS, TASK_USAGE
 from nomadpy.models.access.job_policy import SOFT
 from nomadpy.models.allocations.allocation import TaskEvent, TaskState
 from nomadpy.models.autoscaling.recommendation import (
@@ -24,7 +25,6 @@ from nomadpy.scheduler.scaling.usage import DAY_S, mean, peak, percentile, with_
 from nomadpy.server.kernel.settings import AutoscalerSettings
 from nomadpy.server.scaling.autoscaling import recommender
 from nomadpy.state.engine.table import values
-from nomadpy.state.schema import RECOMMENDATIONS, TASK_USAGE
 from tests.server.access.namespaces.test_quotas import limit
 from tests.server.kernel.leader.test_duties import change_leader
 from tests.server.organizations.job_policies.test_job_policies import apply as apply_policy

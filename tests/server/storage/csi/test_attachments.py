@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.fsm.commands import CSIAttachmentSet
+from nomadpy.feature_state.csi import CSIAttachmentSet
 from nomadpy.models import calls
 from nomadpy.models.csi.attachment import Claim, conflict
 from nomadpy.models.csi.volume import CSITopologyRequest, CSIVolumeCapability

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from nomadpy.agent.csi.node import NodeCSI
+from nomadpy.feature_state.csi import plugin_refs
 from nomadpy.fsm.commands import LogFormatSet
 from nomadpy.models import calls
 from nomadpy.models.envelope import QueryOptions, WriteOptions
@@ -13,7 +14,6 @@ from nomadpy.rpc.methods import jobs, operator
 from nomadpy.server.cluster.peers.log_format import LogFormats
 from nomadpy.simulator.csi.scenario import plugin_job
 from nomadpy.simulator.csi.storage import BLOCK, CSIClient, Storage
-from nomadpy.state.tables.csi import plugin_refs
 from tests.support.server.acl_world import managed
 
 

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from nomadpy.agent.images import blobs
-from nomadpy.fsm.commands import RunBlobsDelete
+from nomadpy.feature_state.run_blobs import RunBlobsDelete
 from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import END_OF_FILE, DownloadRequest, RunSubmit, UploadRequest
 from nomadpy.models.jobs.run import RunRequest

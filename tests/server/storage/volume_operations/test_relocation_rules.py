@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from nomadpy.feature_state.registry import SCHEMA
+from nomadpy.feature_state.volume_operations import volume_replicas
 from nomadpy.models.nodes.volume_backup import VolumeOperation
 from nomadpy.models.nodes.volume_replica import (
     ReplicaGeneration,
@@ -20,7 +21,6 @@ from nomadpy.server.storage.volume_replicas.failover import plan_failover
 from nomadpy.server.storage.volume_replicas.keeper import ReplicaKeeper
 from nomadpy.state import schema
 from nomadpy.state.engine.store import StateStore
-from nomadpy.state.tables import volume_replicas
 from tests.server.storage.volume_operations.test_replica_rules import add_node
 from tests.support.server.volume_storage import storage
 

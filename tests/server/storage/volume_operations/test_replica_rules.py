@@ -4,7 +4,8 @@ import pytest
 
 from nomadpy.daemon.gauges.alerts import _replica_age_s
 from nomadpy.feature_state.registry import SCHEMA
-from nomadpy.fsm.commands import VolumeReplicasWrite
+from nomadpy.feature_state.volume_operations import volume_replicas
+from nomadpy.feature_state.volume_operations.commands import VolumeReplicasWrite
 from nomadpy.models import calls
 from nomadpy.models.calls.volume_backups import VolumeTaskReply
 from nomadpy.models.jobs.constraint import Constraint
@@ -21,7 +22,6 @@ from nomadpy.rpc.methods import host_volumes
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.storage.volume_replicas.placement import choose_node
 from nomadpy.state.engine.store import StateStore
-from nomadpy.state.tables import volume_replicas
 from tests.support.server.alert_world import alerts
 from tests.support.server.server_world import job
 from tests.support.server.volume_storage import ATTRIBUTES, WRITER, StorageNode, storage

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.models.cluster.alerts import Alert
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.jobs.service import Ingress, Service, ServiceProxy
@@ -11,7 +12,6 @@ from nomadpy.models.nodes.dependencies import FAILING, RESTARTED, DependencyFail
 from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.workloads.health.assess import assess
-from nomadpy.state import schema
 from tests.support.scheduler.scheduling_world import World, make_group, make_job, make_node
 from tests.support.server.routed_jobs import register_instances, routed_job
 from tests.support.server.server_world import running
@@ -84,7 +84,7 @@ def test_a_tunnel_that_drops_pings_degrades_the_jobs_in_the_cluster_network(worl
         next_step="",
     )
     with world.transaction() as tx:
-        tx.put(schema.ALERTS, alert.id, alert)
+        tx.put(ALERTS, alert.id, alert)
     assert unhealthy(world).keys() == {"bridged"}
 
 

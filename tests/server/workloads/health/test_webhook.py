@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 import msgspec
 import pytest
 
+from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.fsm.commands import JobHealthUpdate
 from nomadpy.models.calls import JobDeregister
 from nomadpy.models.jobs.health import HealthChange, HealthRecord
@@ -74,7 +75,7 @@ async def test_a_full_backlog_raises_an_alert_and_delivers_every_jobs_state() ->
             await world.health_recorded()
         await asyncio.sleep(600)
         assert 10 < receiver.attempts < 20, "retries back off to one per minute"
-        assert "health-webhook" in [row.subject for row in values(world.state.rows(schema.ALERTS))]
+        assert "health-webhook" in [row.subject for row in values(world.state.rows(ALERTS))]
         receiver.status = 200
         await world.until(
             lambda: not len(world.state.rows(schema.HEALTH_NOTIFICATIONS)), seconds=90
