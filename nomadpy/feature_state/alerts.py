@@ -4,14 +4,13 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
+from nomadpy.fsm.commands import RestartAnnounce
 from nomadpy.fsm.commands.base import Command
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.cluster.alerts import (
     FAULT,
-    MAX_GRACE_S,
     RESTART,
     RUNS_CHANNEL,
-    SETTLE_S,
     Alert,
     AlertSilence,
     Notice,
@@ -19,15 +18,16 @@ from nomadpy.models.cluster.alerts import (
     ScopedName,
     StoredChannel,
 )
+from nomadpy.models.cluster.restarts import RESTARTS_FORMAT, AnnouncedRestart
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
-from nomadpy.runtime.units import SECOND
 from nomadpy.state.engine.modules import Hooks, StateModule
-from nomadpy.state.engine.table import TableSpec, values
+from nomadpy.state.engine.table import TableSpec, select, values
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.tables import run_notices
-from nomadpy.state.tables.future_times import all_of, events, period
+from nomadpy.state.schema import RESTARTS
+from nomadpy.state.tables import restarts, run_notices
+from nomadpy.state.tables.future_times import all_of, events, grace_period, period
 from nomadpy.state.tables.operator import retire_rekeyed
 
 MAX_CHANNELS = 10
@@ -171,6 +171,10 @@ def delete_channel(tx: Transaction, key: ScopedName) -> None:
 
 def set_silence(tx: Transaction, key: ScopedName, silence: AlertSilence | None) -> None:
     """Store or delete a silence."""
+    if silence and silence.kind == RESTART and tx.log_format() >= RESTARTS_FORMAT:
+        # The upgrade was finalized after this was proposed.
+        restarts.announce(tx, silence.as_restart())
+        return
     if tx.delete(ALERT_SILENCES, key) is None and silence is None:
         raise not_found("silence", key)
     for other in list(values(tx.rows(ALERT_SILENCES))):
@@ -180,6 +184,15 @@ def set_silence(tx: Transaction, key: ScopedName, silence: AlertSilence | None) 
         count = tx.rows(ALERT_SILENCES).count("namespace", key[0])
         _check_limit(tx, key[0], count, MAX_SILENCES, "silences")
         tx.put(ALERT_SILENCES, key, silence)
+
+
+def restart_command(reads: Reads, restart: AnnouncedRestart) -> RestartAnnounce | AlertSilenceSet:
+    """Return the command that stores an announced restart. Upgrades announce restarts before they are finalized."""
+    if reads.log_format() >= RESTARTS_FORMAT:
+        return RestartAnnounce(restart=restart)
+    return AlertSilenceSet(
+        key=(ALL_NAMESPACES, restart.id), silence=AlertSilence.of_restart(restart)
+    )
 
 
 def delete_namespace(tx: Transaction, namespace: str) -> None:
@@ -244,10 +257,20 @@ def channel_of(reads: Reads, key: ScopedName) -> StoredChannel | None:
 
 
 def _announcement(silence: AlertSilence, now_ns: int) -> AlertSilence:
-    if silence.kind not in (RESTART, FAULT):
-        return silence
-    is_impossible = silence.end_time > now_ns + (MAX_GRACE_S + SETTLE_S) * SECOND
-    return replace(silence, end_time=now_ns + SETTLE_S * SECOND) if is_impossible else silence
+    return grace_period(silence, now_ns) if silence.kind in (RESTART, FAULT) else silence
+
+
+def _expected_absences(reads: Reads) -> list[AnnouncedRestart]:
+    """A host with a fault counts as restarting."""
+    silences = select(reads.rows(ALERT_SILENCES), "namespace", ALL_NAMESPACES)
+    return [silence.as_restart() for silence in silences if silence.kind in (RESTART, FAULT)]
+
+
+def _move_restarts(tx: Transaction) -> None:
+    for silence in select(tx.rows(ALERT_SILENCES), "namespace", ALL_NAMESPACES):
+        if silence.kind == RESTART:
+            tx.delete(ALERT_SILENCES, (silence.namespace, silence.id))
+            tx.put(RESTARTS, silence.id, silence.as_restart())
 
 
 STATE = StateModule(
@@ -271,5 +294,6 @@ STATE = StateModule(
         ALERT_NOTICES: events("time", "end_time"),
         ALERT_SILENCES: all_of(period("start_time", "end_time"), _announcement),
     },
-    hooks=Hooks(on_namespace_delete=(delete_namespace,)),
+    migrations=((RESTARTS_FORMAT, _move_restarts),),
+    hooks=Hooks(on_namespace_delete=(delete_namespace,), expected_absences=(_expected_absences,)),
 )

@@ -2,7 +2,8 @@
 
 from nomadpy.feature_state.alerts import ALERT_SILENCES
 from nomadpy.fsm.commands.base import Command
-from nomadpy.models.cluster.alerts import FAULT, SETTLE_S
+from nomadpy.models.cluster.alerts import FAULT
+from nomadpy.models.cluster.restarts import SETTLE_S
 from nomadpy.models.faults import SERVICE_KINDS, FaultKey, StoredFault
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError

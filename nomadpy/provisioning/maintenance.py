@@ -13,8 +13,9 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.handover import has_local_data
 from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.cluster.alerts import AGENT_RESTART, MAX_GRACE_S, RESTART, SETTLE_S
+from nomadpy.models.cluster.alerts import AGENT_RESTART, RESTART
 from nomadpy.models.cluster.hosts import HostSurvey
+from nomadpy.models.cluster.restarts import MAX_GRACE_S, SETTLE_S
 from nomadpy.models.jobs.health import FAILED, FINISHED, STOPPED, JobHealth
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.network.ingress import FLOATING_ATTRIBUTE

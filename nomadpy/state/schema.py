@@ -24,6 +24,7 @@ from nomadpy.models.autoscaling.recommendation import sizing_policies
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.cluster.joining import JoinRecord, JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
+from nomadpy.models.cluster.restarts import AnnouncedRestart
 from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TrustState
 from nomadpy.models.consul.catalog import StoredDetails
@@ -646,6 +647,9 @@ ONE_TIME_TOKENS: TableSpec[str, OneTimeToken] = TableSpec(
 )
 CLUSTER: TableSpec[str, ClusterMetadata] = TableSpec(
     "cluster", key_type=str, row_type=ClusterMetadata
+)
+RESTARTS: TableSpec[str, AnnouncedRestart] = TableSpec(
+    "announced_restarts", key_type=str, row_type=AnnouncedRestart
 )
 CLUSTER_SETTINGS: TableSpec[str, StoredSetting] = TableSpec(
     "cluster_settings",

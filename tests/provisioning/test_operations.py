@@ -10,7 +10,8 @@ from nomadpy.api_client.client import Response
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.config.load import load
-from nomadpy.models.cluster.alerts import AGENT_RESTART, SETTLE_S
+from nomadpy.models.cluster.alerts import AGENT_RESTART
+from nomadpy.models.cluster.restarts import SETTLE_S
 from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY
 from nomadpy.provisioning.host import survey
 from nomadpy.provisioning.local import membership

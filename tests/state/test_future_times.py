@@ -74,6 +74,7 @@ def test_a_rule_changes_only_a_row_from_the_future_and_only_once(table):
         (schema.NODES, "drain_strategy.force_deadline"),
         (POOL_SCALING, "add_after"),
         (POOL_SCALING, "removal.until"),
+        (schema.RESTARTS, "end_time"),
         (schema.ROOT_KEYS, "publish_time"),
         (SERVICE_FAULTS, "status.end_time"),
     ],

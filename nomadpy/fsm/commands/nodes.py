@@ -1,6 +1,7 @@
 """Commands for nodes, node pools, host volumes and services."""
 
 from nomadpy.fsm.commands.base import Command
+from nomadpy.models.cluster.restarts import AnnouncedRestart
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import DrainStrategy, Node, NodeEvent, NodePool
@@ -105,3 +106,15 @@ class NodeSuspicion(Command, frozen=True, kw_only=True, omit_defaults=True, tag=
     """Mark nodes as suspect, or as responding again, by node ID."""
 
     suspect: dict[str, bool]
+
+
+class RestartAnnounce(Command, frozen=True, kw_only=True, omit_defaults=True, tag=154):
+    """Store an announced restart, or replace the one with its ID."""
+
+    restart: AnnouncedRestart
+
+
+class RestartDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag=155):
+    """End an announced restart, if it exists."""
+
+    id: str

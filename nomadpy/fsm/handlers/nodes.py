@@ -2,7 +2,8 @@
 
 from nomadpy.fsm import commands
 from nomadpy.state.engine.transaction import Transaction
-from nomadpy.state.tables import evals, nodes, services
+from nomadpy.state.schema import RESTARTS
+from nomadpy.state.tables import evals, nodes, restarts, services
 
 
 def apply_node_register(tx: Transaction, c: commands.NodeRegister) -> None:
@@ -57,3 +58,11 @@ def apply_service_report(tx: Transaction, c: commands.ServiceReport) -> None:
 
 def apply_service_delete(tx: Transaction, c: commands.ServiceDelete) -> None:
     services.delete(tx, c.namespace, c.id)
+
+
+def apply_restart_announce(tx: Transaction, c: commands.RestartAnnounce) -> None:
+    restarts.announce(tx, c.restart)
+
+
+def apply_restart_delete(tx: Transaction, c: commands.RestartDelete) -> None:
+    tx.delete(RESTARTS, c.id)

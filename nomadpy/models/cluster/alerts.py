@@ -8,7 +8,8 @@ import msgspec
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.calls.base import Call
-from nomadpy.models.envelope import WriteOptions
+from nomadpy.models.cluster.restarts import AnnouncedRestart
+from nomadpy.models.envelope import ALL_NAMESPACES, WriteOptions
 
 MAX_CLOCK_SKEW_S = 10.0
 
@@ -60,17 +61,11 @@ DEPENDENCY_FAILED = "dependency-failed"
 OUTAGE = "cluster-outage"
 """The kind of the message that follows a loss of quorum. It is never a current alert."""
 RESTART = "restart"
-"""The kind of a silence that announces a host's restart."""
+"""The kind of the silence as which the API accepts and shows an announced restart."""
 FAULT = "fault"
 """The kind of a silence that announces the failures that a test causes on a host or in a job."""
 AGENT_RESTART = "The agent is restarting, and its tasks keep running"
-"""The comment of such a silence if the host stays up. It is stored and compared, so it must not change."""
-AGENT_RESTART_GRACE_S = 120
-"""The longest that such a silence delays marking a node down."""
-REBOOT_GRACE_S = 600
-MAX_GRACE_S = 3600
-SETTLE_S = 60
-"""How long a grace period continues after the host is back, while its tasks start."""
+"""The comment of such a silence if the host stays up. Clients send it, so it must not change."""
 
 CHANNEL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 RUNS_CHANNEL = "runs"
@@ -181,6 +176,30 @@ class AlertSilence(Wire, frozen=True, kw_only=True):
     comment: str = ""
     start_time: int | msgspec.UnsetType = msgspec.UNSET
     end_time: int = 0
+
+    @classmethod
+    def of_restart(cls, restart: AnnouncedRestart) -> AlertSilence:
+        """Return an announced restart as the API shows it."""
+        return cls(
+            id=restart.id,
+            namespace=ALL_NAMESPACES,
+            subject=f"host/{restart.host}",
+            kind=RESTART,
+            comment=restart.comment,
+            start_time=restart.start_time or msgspec.UNSET,
+            end_time=restart.end_time,
+        )
+
+    def as_restart(self) -> AnnouncedRestart:
+        """Return the absence that a host's silence of the kind RESTART or FAULT announces."""
+        return AnnouncedRestart(
+            id=self.id,
+            host=self.subject.removeprefix("host/"),
+            start_time=self.start_time or 0,
+            end_time=self.end_time,
+            keeps_tasks=self.comment == AGENT_RESTART,
+            comment=self.comment,
+        )
 
 
 class Notice(Wire, frozen=True, kw_only=True):

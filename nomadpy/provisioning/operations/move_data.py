@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from nomadpy.api_client.errors import UsageError
-from nomadpy.models.cluster.alerts import MAX_GRACE_S
+from nomadpy.models.cluster.restarts import MAX_GRACE_S
 from nomadpy.provisioning import inventory, maintenance
 from nomadpy.provisioning.operations.reboot import HostReboot, HostRestart, RebootOptions
 from nomadpy.provisioning.remote.facts import HostFacts

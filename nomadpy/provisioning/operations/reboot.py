@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.nodes import list_nodes, read_node
-from nomadpy.models.cluster.alerts import MAX_GRACE_S
 from nomadpy.models.cluster.operator import ServerHealth
+from nomadpy.models.cluster.restarts import MAX_GRACE_S
 from nomadpy.models.jobs.health import UNHEALTHY
 from nomadpy.models.nodes.node import IN_PLACE_FORMAT, Node, is_rebooting
 from nomadpy.postgres.hosts import Replicated, replicated_databases

@@ -1,7 +1,7 @@
 """Alerts.*: list alerts, and manage channels and silences. No response contains a channel's URL."""
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -13,12 +13,13 @@ from nomadpy.feature_state.alerts import (
     AlertChannelSet,
     AlertSilenceSet,
     not_found,
+    restart_command,
 )
+from nomadpy.fsm.commands import Command, RestartDelete
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     FAULT,
     KINDS,
-    MAX_GRACE_S,
     OUTAGE,
     RESTART,
     RUNS_CHANNEL,
@@ -31,6 +32,7 @@ from nomadpy.models.cluster.alerts import (
     StoredChannel,
     capability_for,
 )
+from nomadpy.models.cluster.restarts import MAX_GRACE_S
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.rpc.authorization import namespace_of, require
 from nomadpy.rpc.dispatch import CallContext
@@ -46,6 +48,7 @@ from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.workloads.runs.notices import target_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import TableSpec, values
+from nomadpy.state.schema import RESTARTS
 
 MAX_SILENCE_NS = 8760 * HOUR
 _SUBJECT_PREFIXES = ("job/", "host/", "volume/", "image/", "service/", "certificate/", "channel/")
@@ -78,22 +81,29 @@ class AlertEndpoints:
                 for alert in sorted(alerts, key=by_urgency)
             ]
 
-        return await self._list(context, request, ALERTS, show)
+        return await self._list(context, request, (ALERTS,), show)
 
     async def channels(self, context: CallContext, request: calls.Read) -> Answer:
         """List channels."""
         return await self._list(
-            context, request, ALERT_CHANNELS, lambda rows: list(map(_without_url, rows))
+            context, request, (ALERT_CHANNELS,), lambda rows: list(map(_without_url, rows))
         )
 
     async def silences(self, context: CallContext, request: calls.Read) -> Answer:
-        """List the silences in effect."""
+        """List the silences in effect, with the announced restarts."""
+
+        def read(snapshot: Snapshot) -> list[AlertSilence]:
+            restarts = map(AlertSilence.of_restart, values(snapshot.rows(RESTARTS)))
+            rows = (*values(snapshot.rows(ALERT_SILENCES)), *restarts)
+            return sorted(rows, key=lambda row: (row.namespace, row.id))
+
         now_ns = self._core.clock.now_ns
         return await self._list(
             context,
             request,
-            ALERT_SILENCES,
+            (ALERT_SILENCES, RESTARTS),
             lambda rows: [row for row in rows if row.end_time > now_ns()],
+            read,
         )
 
     async def set_channel(self, context: CallContext, request: ChannelWrite) -> Answer:
@@ -205,42 +215,49 @@ class AlertEndpoints:
             start_time=now_ns,
             end_time=now_ns + spec.duration,
         )
-        response = await commit(
-            self._core,
-            AlertSilenceSet(key=(namespace, silence.id), silence=silence),
-            request.options,
-        )
+        command: Command = AlertSilenceSet(key=(namespace, silence.id), silence=silence)
+        if spec.kind == RESTART:
+            command = restart_command(self._core.snapshot(), silence.as_restart())
+        response = await commit(self._core, command, request.options)
         return written(silence, response.index)
 
     async def delete_silence(self, _: CallContext, request: calls.Write) -> Answer:
-        """End a silence."""
-        return await commit(
-            self._core, AlertSilenceSet(key=(namespace_of(request), request.id)), request.options
-        )
+        """End a silence or an announced restart."""
+        namespace = namespace_of(request)
+        command: Command = AlertSilenceSet(key=(namespace, request.id))
+        if namespace == ALL_NAMESPACES and self._core.snapshot().rows(RESTARTS).get(request.id):
+            command = RestartDelete(id=request.id)
+        return await commit(self._core, command, request.options)
 
     async def _list(
         self,
         context: CallContext,
         request: calls.Read,
-        table: TableSpec[Any, Any],
+        tables: Sequence[TableSpec[Any, Any]],
         show: Callable[[list[Any]], Sequence[object]],
+        rows_of: Callable[[Snapshot], Iterable[Any]] | None = None,
     ) -> Answer:
+        """rows_of: by default, the rows of the first table."""
+        names = [table.name for table in tables]
         permissions, requested = context.principal.rights, namespace_of(request)
 
         def is_visible(row: Any) -> bool:
             namespace = "" if row.namespace == ALL_NAMESPACES else row.namespace
             needed = "namespace:read-job" if namespace else "operator:read"
-            if table is ALERTS:
+            if tables[0] is ALERTS:
                 needed = capability_for(row.kind, namespace)
             return (
                 not namespace or requested in (ALL_NAMESPACES, namespace)
             ) and permissions.allows(needed, namespace)
 
         def read(snapshot: Snapshot) -> Found:
-            rows = list(filter(is_visible, values(snapshot.rows(table))))
-            return Found(index=snapshot.table_index(table.name), value=show(rows))
+            rows = rows_of(snapshot) if rows_of else values(snapshot.rows(tables[0]))
+            visible = list(filter(is_visible, rows))
+            return Found(index=snapshot.table_index(*names), value=show(visible))
 
-        return await self._queries.answer(request.options, [("table", table.name)], read)
+        return await self._queries.answer(
+            request.options, [("table", name) for name in names], read
+        )
 
     @contextlib.contextmanager
     def _exclusive(self, namespace: str) -> Iterator[None]:

@@ -7,9 +7,9 @@ from nomadpy.feature_state.service_faults import faulted_hosts, jobs_under_test
 from nomadpy.models.cluster.alerts import DEPENDENCY_FAILED, LOST_HOST, Alert
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.faults.targets import services_of
-from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.kernel.problems import Facts, Problem, Unknown
 from nomadpy.state.reads import Reads
+from nomadpy.state.tables.restarts import restarting_hosts
 
 HELD = (
     "job-unhealthy",

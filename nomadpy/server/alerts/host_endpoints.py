@@ -4,29 +4,29 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from nomadpy.feature_state.alerts import ALERT_SILENCES, MAX_SILENCES, AlertSilenceSet
+from nomadpy.feature_state.alerts import (
+    restart_command,
+)
 from nomadpy.models import calls
-from nomadpy.models.cluster.alerts import (
-    AGENT_RESTART,
+from nomadpy.models.cluster.alerts import AGENT_RESTART, RESTART, RebootReport
+from nomadpy.models.cluster.hosts import HostAgent, HostSurvey, SettingDifference
+from nomadpy.models.cluster.restarts import (
     AGENT_RESTART_GRACE_S,
     REBOOT_GRACE_S,
-    RESTART,
     SETTLE_S,
-    AlertSilence,
-    RebootReport,
+    AnnouncedRestart,
 )
-from nomadpy.models.cluster.hosts import HostAgent, HostSurvey, SettingDifference
-from nomadpy.models.envelope import ALL_NAMESPACES, Answer
+from nomadpy.models.envelope import Answer
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.runtime.errors import ConflictError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.alerts.host_poller import HostPoller
-from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.cluster.trust.agents import agents_of, servers_of
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.kernel.problems import HostState, digest
+from nomadpy.state.tables import restarts
 
 
 class HostEndpoints:
@@ -69,31 +69,29 @@ class HostEndpoints:
     async def _record(self, owner: str, name: str, report: RebootReport) -> calls.IndexReply:
         """A period is never extended, so a host that keeps rebooting raises an alert."""
         state, now_ns = self._core.snapshot(), self._core.clock.now_ns()
-        key = (ALL_NAMESPACES, digest(RESTART, owner)[:8])
-        stored, silence = state.rows(ALERT_SILENCES).get(key), None
-        if stored and stored.end_time <= now_ns:
-            stored = None
-        kept_tasks = stored is not None and stored.comment == AGENT_RESTART
+        restart_id, restart = digest(RESTART, owner)[:8], None
+        stored = next(
+            (row for row in restarts.current(state, now_ns) if row.id == restart_id), None
+        )
         # A reboot supersedes an agent restart.
-        is_new = stored is None or (kept_tasks and not report.keeps_tasks)
+        is_new = stored is None or (stored.keeps_tasks and not report.keeps_tasks)
         if stored and report.is_back:
-            settle_s = 0 if kept_tasks else SETTLE_S
-            silence = replace(stored, end_time=min(stored.end_time, now_ns + settle_s * SECOND))
+            settle_s = 0 if stored.keeps_tasks else SETTLE_S
+            restart = replace(stored, end_time=min(stored.end_time, now_ns + settle_s * SECOND))
         elif is_new and not report.is_back:
-            # Leave room for the operators' own silences.
-            if len(restarting_hosts(state, now_ns)) >= MAX_SILENCES // 2:
+            # Leave room for the operators' own announcements.
+            if len(restarts.restarting_hosts(state, now_ns)) >= restarts.MAX_RESTARTS // 2:
                 raise ConflictError("too many hosts are restarting at the same time")
             grace_s = AGENT_RESTART_GRACE_S if report.keeps_tasks else REBOOT_GRACE_S
-            silence = AlertSilence(
-                id=key[1],
-                namespace=ALL_NAMESPACES,
-                subject=f"host/{name}",
-                kind=RESTART,
-                comment=AGENT_RESTART if report.keeps_tasks else "The host announced a reboot",
+            restart = AnnouncedRestart(
+                id=restart_id,
+                host=name,
                 end_time=now_ns + grace_s * SECOND,
+                keeps_tasks=report.keeps_tasks,
+                comment=AGENT_RESTART if report.keeps_tasks else "The host announced a reboot",
             )
-        if silence:
-            await self._core.propose(AlertSilenceSet(key=key, silence=silence))
+        if restart:
+            await self._core.propose(restart_command(state, restart))
         return calls.IndexReply(index=self._core.snapshot().index)
 
 

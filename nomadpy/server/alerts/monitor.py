@@ -13,8 +13,9 @@ from nomadpy.feature_state.alerts import (
     AlertsUpdate,
 )
 from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
-from nomadpy.models.cluster.alerts import SETTLE_S, Alert
+from nomadpy.models.cluster.alerts import Alert
 from nomadpy.models.cluster.machines import HostCopy
+from nomadpy.models.cluster.restarts import SETTLE_S
 from nomadpy.models.images import ImageKey
 from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime import logs
@@ -41,6 +42,7 @@ from nomadpy.server.workloads.deployments.watcher import DeploymentWatcher
 from nomadpy.state import schema
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import TableSpec, values
+from nomadpy.state.schema import RESTARTS
 from nomadpy.state.tables.trust import is_revoked
 
 log = logs.get(__name__)
@@ -85,7 +87,7 @@ class AlertMonitor(Duty):
 
     name = "alerts"
     waits_for_restore = True
-    tables = (ALERT_SILENCES.name,)
+    tables = (ALERT_SILENCES.name, RESTARTS.name)
 
     def __init__(
         self,

@@ -20,9 +20,9 @@ from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.notices import Changes
 from nomadpy.server.alerts.tracker import silenced_until
-from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.kernel.problems import Condition, Facts
 from nomadpy.state.engine.table import select, values
+from nomadpy.state.tables.restarts import restarting_hosts
 
 MIN_OUTAGE_NS = 20 * SECOND
 """Longer than an election."""

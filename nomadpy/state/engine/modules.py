@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, fields
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, get_type_hints
 
+from nomadpy.models.cluster.restarts import AnnouncedRestart
 from nomadpy.models.frameworks.framework import FrameworkTask
 from nomadpy.models.jobs.run import StoredRun
 from nomadpy.models.jobs.service import ServiceRegistration
@@ -92,6 +93,8 @@ class Hooks:
     """Each returns what a namespace uses, by the names in models/quotas/usage.py."""
     node_data: tuple[Callable[[Reads, Node], bool], ...] = ()
     """Each returns whether a node has the only copy of some data."""
+    expected_absences: tuple[Callable[[Reads], Iterable[AnnouncedRestart]], ...] = ()
+    """Each returns periods that count as announced restarts. They may have ended."""
 
     # Snapshots. Restore hooks take the running state and the restored one.
     kept_tables: tuple[Callable[[Snapshot, Snapshot], Tables], ...] = ()

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from nomadpy.models import gotime
 from nomadpy.models.cluster.joining import POOL_TOKEN_TTL_NS, JoinToken
+from nomadpy.models.cluster.restarts import MAX_GRACE_S, SETTLE_S
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.scheduling.deployment import DeploymentState
 from nomadpy.runtime.units import SECOND
@@ -116,6 +117,12 @@ def _progress_deadline(group: DeploymentState, now_ns: int) -> Any:
     return at_most("require_progress_by", group.progress_deadline)(group, now_ns)
 
 
+def grace_period(row: Any, now_ns: int) -> Any:
+    """Return an announcement that ends soon, if its end is further away than any grace period lasts."""
+    is_impossible = row.end_time > now_ns + (MAX_GRACE_S + SETTLE_S) * SECOND
+    return replace(row, end_time=now_ns + SETTLE_S * SECOND) if is_impossible else row
+
+
 _WRITTEN = events("create_time", "modify_time")
 _OPERATION = events("start_time", "end_time")
 
@@ -139,6 +146,7 @@ RULES: dict[TableSpec[Any, Any], TimeRule] = {
     ),
     schema.ONE_TIME_TOKENS: at_most("expires_ns", 600 * SECOND),
     schema.PERIODIC_LAUNCHES: min,
+    schema.RESTARTS: all_of(period("start_time", "end_time"), grace_period),
     schema.ROOT_KEYS: all_of(period("create_time", "publish_time"), events("retired_time")),
     schema.SCALING_EVENTS: each(each(events("time"))),
 }

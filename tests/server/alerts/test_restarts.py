@@ -5,14 +5,17 @@ import re
 
 import pytest
 
+from nomadpy.feature_state.alerts import ALERT_SILENCES
 from nomadpy.hcl.durations import parse_duration
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import RebootReport
+from nomadpy.models.envelope import WriteOptions
 from nomadpy.models.nodes.node import REBOOT_DRAIN_KEY, DrainSpec
 from nomadpy.provisioning.maintenance import interruptions
 from nomadpy.rpc.methods import alerts as methods
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.errors import InvalidRequestError, PermissionDeniedError
+from nomadpy.state.schema import RESTARTS
 from tests.support.server.alert_world import Outbox, advance_clocks, obey, silence
 from tests.support.server.server_world import SECOND, job, running
 
@@ -65,6 +68,26 @@ async def test_a_grace_period_covers_one_host_and_cannot_be_extended_by_it(recei
         for subject, seconds in (("host/*", 60), ("job/web", 60), ("host/n0", 3601)):
             with pytest.raises(InvalidRequestError, match="one host"):
                 await silence(world, subject, seconds, kind="restart")
+
+
+@pytest.mark.parametrize(("log_format", "table"), [(15, ALERT_SILENCES), (16, RESTARTS)])
+async def test_restarts_are_listed_and_deleted_as_silences(log_format, table):
+    async with running(log_formats=(1, log_format)) as world:
+        await report(world, await world.node())
+        await silence(world, "host/db1", 60, kind="restart", comment="new disk")
+        assert len(world.state.rows(table)) == 2
+        rows = sorted(
+            await world.get(methods.SILENCES, namespace="*"), key=lambda row: row["Subject"]
+        )
+        assert [(row["Subject"], row["Kind"], row["Comment"]) for row in rows] == [
+            ("host/db1", "restart", "new disk"),
+            ("host/n0", "restart", "The host announced a reboot"),
+        ]
+        request = calls.Write(id=rows[0]["ID"], options=WriteOptions(namespace="*"))
+        await world.call(methods.DELETE_SILENCE, request)
+        assert [row["Subject"] for row in await world.get(methods.SILENCES, namespace="*")] == [
+            "host/n0"
+        ]
 
 
 async def test_a_reboots_drain_leaves_local_data_and_its_host_is_expected_back(receiver):

@@ -49,6 +49,7 @@ from nomadpy.fsm.commands import (
     OneTimeTokenUpsert,
     PlanResults,
     QuotaUpsert,
+    RestartAnnounce,
     RootKeyUpsert,
     RunsArchive,
     RunsDelete,
@@ -165,7 +166,13 @@ def full() -> Snapshot:
     image = Image(namespace="default", name="web", blobs=(Blob(digest="sha256:c", size=1),))
     m.run(ImagePush(image=image, limit_bytes=1))
     m.run(next(command for command in COMMANDS if isinstance(command, RunBlobsStore)))
-    for kind in (LeaseSet, VolumeReplicasWrite, BackupRecordsUpdate, ServiceFaultSet):
+    for kind in (
+        LeaseSet,
+        VolumeReplicasWrite,
+        BackupRecordsUpdate,
+        ServiceFaultSet,
+        RestartAnnounce,
+    ):
         m.run(next(command for command in COMMANDS if isinstance(command, kind)))
     m.run(CSIVolumeSet(volume=StoredVolume(namespace="default", id="db", external_id="vol-1")))
     m.run(

@@ -102,6 +102,7 @@ from nomadpy.models.cluster.backups import BackupRecord
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.restarts import AnnouncedRestart
 from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.models.cluster.trust import AgentCertificate, Revocation, TlsReport
 from nomadpy.models.consul.catalog import (
@@ -905,6 +906,12 @@ COMMANDS: list[c.Command] = [
         record=c.VariableSet(namespace="default", path="nomad/jobs/~stack-shop", sealed=_SEALED),
     ),
     StackDelete(namespace="default", name="gone"),
+    c.RestartAnnounce(
+        restart=AnnouncedRestart(
+            id="0123abcd", host="db1", start_time=1, end_time=2, keeps_tasks=True, comment="upgrade"
+        )
+    ),
+    c.RestartDelete(id="0123abcd"),
 ]
 
 

@@ -28,6 +28,7 @@ from nomadpy.models.autoscaling.recommendation import Usage
 from nomadpy.models.cluster.backups import BackupRecord, RestoreTest
 from nomadpy.models.cluster.joining import JoinRecord
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
+from nomadpy.models.cluster.restarts import AnnouncedRestart
 from nomadpy.models.cluster.trust import AgentCertificate
 from nomadpy.models.jobs.run import RETENTION_TICK_NS
 from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPolicy, VolumeReplica
@@ -59,6 +60,7 @@ def _leader_commands():
         Replicate(source=_ID, rows=SharedRows(namespaces=[Namespace(name="copied")])),
         PoolScalingSet(scaling=PoolScaling(pool="batch", add_after=_LATER_NS)),
         UsageRecord(usages=[usage]),
+        commands.RestartAnnounce(restart=AnnouncedRestart(id="0123abcd", host="gone", end_time=1)),
         commands.AgentCertificatesUpsert(seen=[certificate]),
         commands.RunsDelete(run_ids=[], clock_ns=RETENTION_TICK_NS),
     ]

@@ -7,7 +7,8 @@ from nomadpy.feature_state.service_faults import SERVICE_FAULTS
 from nomadpy.models import calls
 from nomadpy.models.calls.diagnostics import NodeFaultNotice, NodeFaultPolicy
 from nomadpy.models.calls.service_faults import ServiceFaultWrite
-from nomadpy.models.cluster.alerts import FAULT, SETTLE_S, AlertSilence
+from nomadpy.models.cluster.alerts import FAULT, AlertSilence
+from nomadpy.models.cluster.restarts import SETTLE_S
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer
 from nomadpy.models.faults import (
     NODE_FAULTS_SETTING,

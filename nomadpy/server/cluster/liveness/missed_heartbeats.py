@@ -9,7 +9,7 @@ import asyncio
 import msgspec
 
 from nomadpy.fsm.commands import NodeStatus
-from nomadpy.models.cluster.alerts import AGENT_RESTART_GRACE_S
+from nomadpy.models.cluster.restarts import AGENT_RESTART_GRACE_S
 from nomadpy.models.gotime import from_ns
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import NodeEvent, is_drained
@@ -19,7 +19,6 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.scheduler.reconcile.alloc_sets import disconnect_rules
 from nomadpy.server.cluster.liveness.eviction_throttle import interval_for, is_slow
 from nomadpy.server.cluster.liveness.heartbeats import Heartbeats
-from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
@@ -27,6 +26,7 @@ from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import NODES
+from nomadpy.state.tables.restarts import restarting_hosts
 
 log = logs.get(__name__)
 

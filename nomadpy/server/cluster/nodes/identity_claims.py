@@ -21,9 +21,9 @@ from nomadpy.runtime.errors import (
     PermissionDeniedError,
 )
 from nomadpy.server.access.identity.node_secrets import known_node
-from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.forward import Router
+from nomadpy.state.tables.restarts import restarting_hosts
 
 PROBE_TIMEOUT_S = 3.0
 FORGET_COPY_S = 45.0

@@ -17,11 +17,11 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.cluster.liveness.node_events import node_event
-from nomadpy.server.cluster.liveness.restarts import restarting_hosts
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.state.tables.host_volumes import holds_data
+from nomadpy.state.tables.restarts import restarting_hosts
 
 
 class Leaving:

@@ -6,7 +6,6 @@ from nomadpy.models.nodes.node import Node, has_left
 from nomadpy.models.nodes.volume_backup import ABANDONED, UNAVAILABLE_ATTRIBUTE, copies_on
 from nomadpy.models.nodes.volume_conflict import conflict_of
 from nomadpy.models.nodes.volume_replica import ONLY_NODE
-from nomadpy.server.cluster.liveness.restarts import is_restarting
 from nomadpy.server.kernel.problems import (
     HOUR,
     Condition,
@@ -19,6 +18,7 @@ from nomadpy.server.kernel.problems import (
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_replicas.failover import is_node_lost
 from nomadpy.server.storage.volume_replicas.status import status_of
+from nomadpy.state.tables.restarts import is_restarting
 
 _NO_REPLICA_S = 900
 """Long enough for a reboot, and then for a rebuild to finish."""

@@ -10,7 +10,6 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.units import SECOND, duration_in_words
-from nomadpy.server.cluster.liveness.restarts import is_restarting
 from nomadpy.server.storage.volume_operations.progress import CANCELED
 from nomadpy.server.storage.volume_operations.recovery import writer_risk
 from nomadpy.server.storage.volume_operations.relocation_plans import RelocationPlan, plan_promotion
@@ -19,6 +18,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import LEASES
 from nomadpy.state.tables import restore_mode
 from nomadpy.state.tables.host_volumes import users_of
+from nomadpy.state.tables.restarts import is_restarting
 
 _RETRY_AFTER = 60 * SECOND
 

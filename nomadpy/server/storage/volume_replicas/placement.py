@@ -16,13 +16,13 @@ from nomadpy.models.nodes.volume_usage import used_bytes
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.placement.feasibility import failed_constraint
-from nomadpy.server.cluster.liveness.restarts import is_restarting
 from nomadpy.server.storage.host_volumes.rules import free_bytes, name_conflict, replica_problem
 from nomadpy.server.storage.host_volumes.sets import VolumeSets
 from nomadpy.server.storage.volume_operations.targets import Obstacles
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import REVOCATIONS
 from nomadpy.state.tables.host_volumes import is_reachable
+from nomadpy.state.tables.restarts import is_restarting
 
 REBUILD_AFTER_S = 300
 """How long a replica's node may be down. A reboot should not cost a full copy."""

@@ -385,6 +385,8 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(AlertChannelSet), ""),
     (sample_command(AlertNoticesUpdate), ""),
     (sample_command(AlertDelivery), ""),
+    (sample_command(c.RestartAnnounce), ""),
+    (sample_command(c.RestartDelete), ""),
     (sample_command(AlertSilenceSet), ""),
     (sample_command(WebCertificatesWrite), ""),
     (sample_command(ImagePush), ""),
