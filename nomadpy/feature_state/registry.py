@@ -24,7 +24,7 @@ from nomadpy.feature_state.volume_operations import state as volume_operations
 from nomadpy.fsm.core_state import CORE
 from nomadpy.state.engine.modules import Schema
 
-SCHEMA = Schema(
+MODULES = (
     CORE,
     web_certificates.STATE,
     alerts.STATE,
@@ -47,3 +47,6 @@ SCHEMA = Schema(
     releases.STATE,
 )
 """Hooks run in this order, so reordering the modules can change the effect of a command."""
+
+
+SCHEMA = Schema(*MODULES)

@@ -22,12 +22,12 @@ from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.data_mounts import data_mounts, detached_mounts
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
-from nomadpy.models.allocations.written_file import WrittenFile, decode_saved, saved_path
+from nomadpy.models.allocations.written_file import WrittenFile, decode_saved
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.preview import is_preview_job
 from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, UNSAVED_DATA_TEXT, is_converted
 from nomadpy.models.replies import JobPlanResponse
-from nomadpy.models.stacks.variables import saved_prefix
+from nomadpy.models.stacks.variables import saved_path, saved_prefix
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.deployed import StackState, mounts_of

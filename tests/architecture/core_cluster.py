@@ -31,7 +31,7 @@ from nomadpy.agent.servers.link import caller_of_servers
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.settings import AgentConfig
 from nomadpy.agent.task_logs.reader import RotatedLogs
-from nomadpy.fsm.core_state import CORE
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.calls import JobWrite
 from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.pki.keys import create_root_key
@@ -46,7 +46,6 @@ from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.server.core_server import CoreServer
 from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.process import BaseServerProcess
-from nomadpy.state.engine.modules import Schema
 
 CLOCK = SystemClock()
 ENTROPY = SystemEntropy()
@@ -55,7 +54,7 @@ CA = write_ca(DIRECTORY, now_ns=CLOCK.now_ns())
 
 class CoreServerProcess(BaseServerProcess):
     server_class = CoreServer
-    schema = Schema(CORE)
+    schema = SCHEMA
 
 
 def credentials(role):

@@ -8,7 +8,8 @@ import yaml
 from jepsen_style.lab.host import Host
 from jepsen_style.lab.lab import on_each
 
-from nomadpy.models.allocations.written_file import decode_saved, saved_path
+from nomadpy.models.allocations.written_file import decode_saved
+from nomadpy.models.stacks.variables import saved_path
 from tests.support.drill import disaster
 from tests.support.waiting import wait
 

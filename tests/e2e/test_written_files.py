@@ -6,7 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from nomadpy.models.allocations.written_file import decode_saved, saved_path
+from nomadpy.models.allocations.written_file import decode_saved
+from nomadpy.models.stacks.variables import saved_path
 from tests.support.compose_site import App, Site, service
 from tests.support.docker_daemon import PrivateDocker, import_image
 from tests.support.lan_hosts import lan

@@ -17,9 +17,9 @@ from nomadpy.demo.client import ApiClient, until
 from nomadpy.demo.leftovers import remove_folder
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.formats import HIGHEST
-from nomadpy.models.allocations.written_file import decode_saved, saved_path
+from nomadpy.models.allocations.written_file import decode_saved
 from nomadpy.models.stacks.stack import StoredStack
-from nomadpy.models.stacks.variables import RECORD_PREFIX
+from nomadpy.models.stacks.variables import RECORD_PREFIX, saved_path
 from nomadpy.pki.keyring import Keyring
 from nomadpy.simulator.scratch_restore import verify
 from nomadpy.stacks.deployed import read_stack

@@ -1,11 +1,8 @@
 """A mounted file that a service has changed, and the variable that keeps it until it moves to a volume."""
 
-import hashlib
-
 import msgspec
 
 from nomadpy.models.base import Wire
-from nomadpy.models.stacks.variables import saved_prefix
 from nomadpy.runtime.errors import InvalidRequestError
 
 MAX_SAVED_BYTES = 512 * 1024
@@ -28,11 +25,6 @@ class WrittenFile(Wire, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         """Return a representation that is safe to log."""
         return f"WrittenFile({self.task!r}, {self.path!r})"
-
-
-def saved_path(stack: str, task: str, path: str) -> str:
-    """Return the variable that all instances of a service share for one file."""
-    return saved_prefix(stack) + hashlib.sha256(f"{task}:{path}".encode()).hexdigest()[:32]
 
 
 def decode_saved(path: str, items: dict[str, str] | None) -> WrittenFile:

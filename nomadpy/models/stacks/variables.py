@@ -66,3 +66,8 @@ def restore_key(name: str) -> str:
 def restore_path(name: str) -> str:
     """Return where the progress of an application's restore is."""
     return f"nomad/jobs/{restore_key(name)}"
+
+
+def saved_path(stack: str, task: str, path: str) -> str:
+    """Return the variable that all instances of a service share for one file."""
+    return saved_prefix(stack) + hashlib.sha256(f"{task}:{path}".encode()).hexdigest()[:32]

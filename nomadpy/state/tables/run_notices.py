@@ -4,7 +4,6 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from nomadpy.models.cluster.alerts import ScopedName
 from nomadpy.models.jobs.run import QUEUE_FORMAT, Run, RunNotice
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.table import ordered
@@ -21,8 +20,8 @@ def enqueue(tx: Transaction, run: Run, channel: str, size: int = 0) -> None:
     tx.put(RUN_NOTICES, run.id, notice)
 
 
-def pending(reads: Reads, channel: ScopedName) -> Span[RunNotice]:
-    """Return a channel's notices in the order of delivery."""
+def pending(reads: Reads, channel: tuple[str, str]) -> Span[RunNotice]:
+    """Return a channel's notices in the order of delivery. channel: its namespace and name."""
     notices = ordered(reads.rows(RUN_NOTICES), RUN_NOTICES, "turn")
     return notices.between(channel, (*channel, float("inf")))
 

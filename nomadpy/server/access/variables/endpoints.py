@@ -28,13 +28,7 @@ from nomadpy.models.access.variable import (
 )
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import terminal
-from nomadpy.models.allocations.written_file import (
-    ITEM,
-    MAX_SAVED_BYTES,
-    WrittenFile,
-    decode_saved,
-    saved_path,
-)
+from nomadpy.models.allocations.written_file import ITEM, MAX_SAVED_BYTES, WrittenFile, decode_saved
 from nomadpy.models.calls.variables import FileSync
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.models.job_owner import owning_stack
@@ -42,6 +36,7 @@ from nomadpy.models.jobs.job import find_group
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.network.middleware import VARIABLES as INGRESS_VARIABLES
 from nomadpy.models.registries import LOGINS
+from nomadpy.models.stacks.variables import saved_path
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import (

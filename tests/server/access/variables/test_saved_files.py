@@ -10,9 +10,10 @@ from nomadpy.agent.drivers.docker.writable_copies import WritableCopy, written_f
 from nomadpy.agent.hooks.base import HookState, SetupError
 from nomadpy.agent.node.saved_files import SavedFilesHook
 from nomadpy.agent.services.certificates import NodeProof
-from nomadpy.models.allocations.written_file import MAX_SAVED_BYTES, WrittenFile, saved_path
+from nomadpy.models.allocations.written_file import MAX_SAVED_BYTES, WrittenFile
 from nomadpy.models.calls import VariableApply
 from nomadpy.models.calls.variables import FileSync
+from nomadpy.models.stacks.variables import saved_path
 from nomadpy.rpc.methods import variables
 from nomadpy.runtime.errors import (
     InvalidRequestError,
