@@ -125,7 +125,7 @@ def query(connection: http.client.HTTPConnection) -> tuple[KnownServers, bool]:
         return from_json(document), body.get("HasLeader") is True
     if status in (401, 403):  # A proxy requires credentials, which says nothing about the agent.
         return KnownServers(), True
-    # Older versions list only RPC addresses, so assume that all servers have the same API port.
+    # Nomad lists only RPC addresses, so assume that all servers have the same API port.
     peers = _items(_get(connection, "/v1/status/peers")[1], str)
     servers = [{"address": f"{peer.rpartition(':')[0]}:{connection.port}"} for peer in peers]
     document = {"region": region, "servers": servers}

@@ -229,7 +229,6 @@ class StackStorage:
     """The written files whose content cannot be fetched, by local path."""
     whole_gpu_tasks: frozenset[str] = frozenset()
     """An input: the deployed tasks that do not share their GPUs. A change would replace them."""
-    can_share_several_gpus: Callable[[], bool] = lambda: True
     empty_volumes: set[str] = field(default_factory=set)
     """The keys of the new volumes and writable mounts that are not copied from a host; see `ComposeHost.data_for`."""
     equivalents: dict[str, str] = field(default_factory=dict)

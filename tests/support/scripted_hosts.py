@@ -44,7 +44,7 @@ RECOVERY = RecoveryFile(
     keys=EncryptionKeys(**dict.fromkeys(("state_key", "password"), "")),
 )
 _READS = frozenset(
-    "inspect check_boot survey firewall_rules has_command credentials restore_status restore_certificate restore_probe check_data_move data_leftovers peers_were_applied".split()
+    "inspect check_boot survey firewall_rules credentials restore_status restore_certificate restore_probe check_data_move data_leftovers peers_were_applied".split()
 )
 
 
@@ -241,7 +241,6 @@ class ScriptedHosts:
             # Without addresses, the network probes are skipped.
             "survey": {"time_s": time.time(), **host.files.get("survey", {})},
             "firewall_rules": host.files.get("rules", []),
-            "has_command": True,
             "check_data_move": {"is_switched": "data" in host.files},
             "data_leftovers": [],
             "peers_were_applied": "peers" in host.files,

@@ -44,7 +44,6 @@ _PARAMETERS = ("wait", "namespace", "region", "pretty")
 _READ_PARAMETERS = (*_PARAMETERS, "index", "stale")
 _LIST_PARAMETERS = (*_READ_PARAMETERS, "key", "state", "per_page", "next_token", "reverse")
 _KEY_PARAMETERS = (*_READ_PARAMETERS, "key", "state", "per_page")
-_AFTER_LAST_PAGE = "0.00000000-0000-0000-0000-000000000000"
 
 
 class _Progress(Wire, frozen=True):
@@ -117,8 +116,7 @@ async def list_runs(api: Api, request: Request, job_id: str) -> Reply:
     key = request.query["key"].strip(" ")
     if not (key and key.isascii() and key.isprintable()):
         raise InvalidRequestError("key must be printable ASCII, and not empty")
-    # An older server ignores the key. This token makes it list nothing, instead of other callers' runs.
-    options = replace(query_options(api, request), next_token=_AFTER_LAST_PAGE)
+    options = query_options(api, request)
     call = calls.Read(
         id=job_id, options=options, flags=flags(request, words=("state",)) | {"key": key}
     )

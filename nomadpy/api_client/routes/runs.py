@@ -161,7 +161,7 @@ def _key_header(key: str) -> dict[str, str]:
 
 def _decode[T](client: Client, response: Response, kind: type[T], doing: str) -> T:
     if response.status == 405 or (response.status == 404 and not response.body):
-        raise ApiError(404, "the agent has no runs API, which needs nomadpy 0.4.0 or later", doing)
+        raise ApiError(404, "the agent has no runs API", doing)
     if response.status != 200:
         raise client.failed(response, doing)
     try:

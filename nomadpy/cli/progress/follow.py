@@ -275,7 +275,7 @@ class Follower:
         try:
             plan = self._client.get(f"/v1/job/{escaped(job_id)}/rollback", {"namespace": namespace})
         except CliError:
-            # Earlier servers have no such route.
+            # Nomad has no such route.
             return
         if plan["TargetVersion"] is not None and not plan["CurrentReleaseStable"]:
             hint = format_command(

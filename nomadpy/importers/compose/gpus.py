@@ -56,9 +56,4 @@ def _can_share(project: Project, service: Field, container: Container) -> bool:
             f"it keeps a GPU to itself, as it was deployed; to share it, set `{_EXCLUSIVE}: false`"
         )
         return False
-    if container.gpus > 1 and not project.storage.can_share_several_gpus():
-        service.differs(
-            "it gets its GPUs to itself, because sharing several needs upgraded servers and `nomadpy cluster finalize`"
-        )
-        return False
     return True

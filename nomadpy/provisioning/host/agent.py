@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from nomadpy.provisioning.host import files, layers, packages, survey, versions
-from nomadpy.provisioning.host.process import HostError, Report, attempt, run, stream
+from nomadpy.provisioning.host.process import HostError, Report, run, stream
 
 UNIT = Path("/etc/systemd/system/nomadpy.service")
 EXEC_START = re.compile(r"^ExecStart=(\S.*?) agent\b((?:.*\\\n)*.*)$", re.MULTILINE)
@@ -22,7 +22,7 @@ _DATA_MOUNT = Path("/var/lib/nomadpy-data-mount")
 """See daemon/data_mount.py."""
 
 # Arguments arrive on stdin, because they can include a token. So can stdout, which is discarded.
-# The variable stops `cluster init` from creating a join token that nobody would see. Unlike a flag, older versions accept it.
+# The variable stops `cluster init` from creating a join token that nobody would see.
 _CLI = """import json, os, runpy, sys
 os.environ["NOMADPY_SETUP_OVER_SSH"] = "1"
 sys.stdout = open(os.devnull, "w")
@@ -105,12 +105,6 @@ def enroll(report: Report, environment: str, arguments: list[str]) -> None:
             run("systemctl", "daemon-reload", doing="reloading systemd")
 
 
-def has_command(_report: Report, words: list[str]) -> bool:
-    """Return whether the agent's version has a CLI command."""
-    result = attempt(service().environment / "bin/nomadpy", *words, "-help")
-    return f"Usage: nomadpy {' '.join(words)}" in result.stdout + result.stderr
-
-
 def credentials(_report: Report, ca_file: str) -> dict[str, str]:
     """Return the CA certificate, and the management token that `cluster init` saved."""
     file = Path(service().config_paths[0], "admin.env")
@@ -127,15 +121,7 @@ def admin_token(_report: Report) -> Any:
     """Create a management token, and return it with its accessor ID and the CA certificate."""
     unit, module = service(), "nomadpy.provisioning.admin_token"
     command = (f"{unit.environment}/bin/python", "-I", "-m", module, *unit.config_paths)
-    try:
-        return json.loads(run(*command, doing="getting admin access"))
-    except HostError as error:
-        if "nomadpy.provisioning" not in str(error):
-            raise
-        raise HostError(
-            "This server runs a version without `context admin`. "
-            "Use admin.env on the cluster's first host, or run `nomadpy acl bootstrap` and follow its instructions."
-        ) from error
+    return json.loads(run(*command, doing="getting admin access"))
 
 
 def uninstall(report: Report, agent: dict[str, Any]) -> None:

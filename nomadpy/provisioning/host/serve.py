@@ -37,7 +37,6 @@ _LOCK = "/run/nomadpy-setup.lock"
 _SENDING = threading.Lock()
 _READS: dict[str, Callable[..., object]] = {
     "inspect": agent.inspect,
-    "has_command": agent.has_command,
     "survey": survey.survey,
     "firewall_rules": firewall.source_rules,
     "probe_listen": probes.listen,

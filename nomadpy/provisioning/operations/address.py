@@ -63,10 +63,6 @@ class AddressChange(ClusterOperation[AddressOptions]):
         client, options, members = self.client, self.options, inventory.members(self.client)
         (host,) = self.hosts.open_all([options.host], members)
         agent = host.agent
-        if not host.call("has_command", words=["cluster", "address"]):
-            raise CliError(
-                f"The version on {agent.name} lacks this command. First run: nomadpy cluster upgrade {agent.name}"
-            )
         plan = make_plan(
             options, host.facts, [] if options.ignores_checks else expected_servers(client)
         )

@@ -317,16 +317,11 @@ class ComposeConversion:
             copy_docker_volumes=options.copy_volumes,
             written_files=self._written_files,
             whole_gpu_tasks=gpus.whole_gpu_tasks(state),
-            can_share_several_gpus=lambda: self._can_share_several_gpus,
         )
 
     @cached_property
     def _comparer(self) -> MountComparer:
         return MountComparer(self._client, self.state, self._images)
-
-    @cached_property
-    def _can_share_several_gpus(self) -> bool:
-        return gpus.can_share_several_gpus(self._client, self._namespace)
 
     @cached_property
     def _moving_in(self) -> MovingIn:

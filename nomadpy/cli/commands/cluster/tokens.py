@@ -47,12 +47,6 @@ def create(call: Call) -> int:
         **({"NodePool": pool} if pool else {}),
     }
     created = call.client.put("/v1/cluster/join-token", body, doing="creating a join token")
-    if pool and not created.get("NodePool"):
-        # Older servers ignore the field, and their token would admit a client to any pool.
-        call.client.delete(
-            f"/v1/cluster/join-token/{created['ID']}", doing="deleting the join token"
-        )
-        raise CliError("-pool is not supported by the cluster's agents. Upgrade them first.")
     if warning := created.get("Warnings"):
         warn(f"Warning: {warning}")
     if not call.formatted(created):

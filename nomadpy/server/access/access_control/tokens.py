@@ -35,7 +35,6 @@ from nomadpy.server.access.access_control.token_validation import (
     stored_token,
     token_stub,
 )
-from nomadpy.server.access.identity.token_readiness import require_readiness
 from nomadpy.server.kernel.endpoint_base import Services, appears, commit, created_at, written
 from nomadpy.server.kernel.long_work import RunBlocking
 from nomadpy.server.kernel.reads.listing import Listing
@@ -154,7 +153,6 @@ class Tokens:
             create_time=self._core.clock.now_ns(),
             hash=digest([name, "management", [], True, []]),
         )
-        require_readiness(self._core.snapshot().nodes())
         reset = await self._run_blocking(_reset_index, self._core.settings.data_dir)
         with contextlib.suppress(TimeoutError):
             # Otherwise the state machine rejects it with a reason.

@@ -26,7 +26,6 @@ from nomadpy.runtime.errors import (
 from nomadpy.runtime.event_loop.task_pacing import Turns
 from nomadpy.server.access.identity.introductions import Introductions, check_home
 from nomadpy.server.access.identity.node_secrets import known_node
-from nomadpy.server.access.identity.token_readiness import require_ready_node
 from nomadpy.server.cluster.liveness.missed_heartbeats import SilentNodes
 from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.cluster.nodes.identity_claims import Takeovers
@@ -103,7 +102,6 @@ class NodeAgents:
             raise PermissionDeniedError("node secret ID does not match")
         pool = node.node_pool or "default"
         node = msgspec.structs.replace(node, node_pool=pool, status=node.status or "initializing")
-        require_ready_node(snapshot, node, acl_enabled=core.settings.acl_enabled)
         if known is None:
             check_home(snapshot, node, request.cluster_id)
             self._introductions.check(snapshot, node, request.introduction)
@@ -214,9 +212,6 @@ class NodeAgents:
         core = self._core
         node = known_node(core.snapshot(), request.node_id, request.secret_id)
         now_ns = core.clock.now_ns()
-        if node.status == "down":
-            updated = msgspec.structs.replace(node, status=request.status)
-            require_ready_node(core.snapshot(), updated, acl_enabled=core.settings.acl_enabled)
         evaluations: list[Evaluation] = []
         if "down" in (request.status, node.status) or request.status == "ready":
             after = msgspec.structs.replace(node, status=request.status)

@@ -136,14 +136,6 @@ class Revocations:
             warnings.append(
                 "Some join tokens are still valid. Delete any that this host has seen: nomadpy cluster token list"
             )
-        ids = {entry.id for entry in revoked}
-        if unaware := [
-            agent_id for agent_id, report in reports.items() if not report and agent_id not in ids
-        ]:
-            warnings.append(
-                f"{len(unaware)} online agents have not reported their certificates. Agents "
-                "running older releases do not enforce revocations until they are upgraded."
-            )
         if core.settings.federated_regions:
             warnings.append(
                 "Revocations apply to one region. Run `nomadpy cluster revoke -region REGION` with this certificate "

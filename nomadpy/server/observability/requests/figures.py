@@ -79,9 +79,7 @@ async def request_figures(
             history[timestamp].merge(counts)
 
     nodes = scope.ingress_nodes(state) if routes else []
-    unreachable = await query_nodes(
-        core.clock, nodes, merge, subject="request figures", timeout_s=timeout_s
-    )
+    unreachable = await query_nodes(core.clock, nodes, merge, timeout_s=timeout_s)
     total = Counts()
     for summary in summaries.values():
         total.merge(summary.total)

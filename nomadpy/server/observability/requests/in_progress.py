@@ -12,7 +12,7 @@ from nomadpy.models.nodes.node import Node, is_suspect
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import requests as methods
 from nomadpy.runtime import logs
-from nomadpy.runtime.errors import PermissionDeniedError, UnsupportedError
+from nomadpy.runtime.errors import PermissionDeniedError
 from nomadpy.server.access.identity.node_secrets import known_node
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.forward import Router
@@ -77,17 +77,12 @@ class RequestsInProgress:
 
         async def collect(node: Node, timeout_s: float) -> None:
             request = NodeInProgressRequest(node_id=node.id, alloc_ids=alloc_ids)
-            try:
-                reply = await self._router.call(
-                    methods.CLIENT_IN_PROGRESS, request, timeout_s=timeout_s
-                )
-            except UnsupportedError:
-                return  # An older client cannot count them.
+            reply = await self._router.call(
+                methods.CLIENT_IN_PROGRESS, request, timeout_s=timeout_s
+            )
             current.replies[node.id] = reply.allocs
 
-        unreachable = await query_nodes(
-            self._core.clock, nodes, collect, subject="request counts", timeout_s=NODE_TIMEOUT_S
-        )
+        unreachable = await query_nodes(self._core.clock, nodes, collect, timeout_s=NODE_TIMEOUT_S)
         for node in unreachable:
             log.warning(
                 "failed to count a node's requests in progress",

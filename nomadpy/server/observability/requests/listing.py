@@ -34,7 +34,7 @@ async def list_requests(core: Core, router: Router, query: NodeSearchRequest) ->
             del newest[: -query.limit]
 
     nodes = ingress_nodes(core.snapshot()) if query.services else []
-    unreachable = await query_nodes(core.clock, nodes, merge, subject="a searchable access log")
+    unreachable = await query_nodes(core.clock, nodes, merge)
     cursor_ns = max(min(ends_ns), query.until_ns - int(MAX_CLOCK_SKEW_S * SECOND), query.after_ns)
     return RequestList(
         services=list(query.services),

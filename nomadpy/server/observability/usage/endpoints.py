@@ -158,6 +158,6 @@ class Usage:
                 if number % _SERIES_PER_YIELD == 0:
                     await asyncio.sleep(0)
 
-        unreachable = await query_nodes(self._core.clock, nodes, merge, subject="usage history")
+        unreachable = await query_nodes(self._core.clock, nodes, merge)
         can_read_nodes = granted(("node:read",), context.principal.rights)
         return merged, unreachable if can_read_nodes else without_names(unreachable)

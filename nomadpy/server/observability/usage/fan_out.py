@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, Node
+from nomadpy.models.nodes.node import Node
 from nomadpy.models.usage import UnreachableNode
 from nomadpy.runtime.clock import Clock
-from nomadpy.runtime.errors import InvalidRequestError, NomadError, UnsupportedError
+from nomadpy.runtime.errors import InvalidRequestError, NomadError
 
 CONCURRENCY = 32
 NODE_TIMEOUT_S = 5.0
@@ -18,10 +18,9 @@ async def query_nodes(
     nodes: Sequence[Node],
     query: Callable[[Node, float], Awaitable[None]],
     *,
-    subject: str,
     timeout_s: float = NODE_TIMEOUT_S,
 ) -> list[UnreachableNode]:
-    """Call `query` with each node and its timeout. subject: what an older client does not keep.
+    """Call `query` with each node and its timeout.
 
     Only InvalidRequestError fails the whole query.
     """
@@ -39,9 +38,6 @@ async def query_nodes(
             await query(node, min(timeout_s, remaining_s))
         except InvalidRequestError:
             raise
-        except UnsupportedError:
-            version = (node.attributes or {}).get(VERSION_ATTRIBUTE, "unknown")
-            return f"its version ({version}) does not keep {subject}; upgrade the client"
         except NomadError as error:
             return error.message
         return ""

@@ -24,7 +24,6 @@ from nomadpy.runtime.errors import (
     NomadError,
     NotFoundError,
     UnreachableError,
-    UnsupportedError,
 )
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.runtime.units import SECOND
@@ -204,9 +203,7 @@ def _parse_cursor(text: str) -> _Cursor:
 
 
 def _unavailable(error: NomadError) -> NomadError:
-    is_old = isinstance(error, UnsupportedError)
-    cause = "its node runs an earlier version" if is_old else error.message
-    return UnreachableError(f"the run's stdout is unavailable for now: {cause}", status=503)
+    return UnreachableError(f"the run's stdout is unavailable for now: {error.message}", status=503)
 
 
 def _attempts(snapshot: Snapshot, run: Run, request: LogRead) -> tuple[list[Allocation], str]:

@@ -15,7 +15,7 @@ from nomadpy.models.calls.job_logs import LAST, LogBatch, LogPosition, NodeLogsR
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.frames import MAX_FRAME, WINDOW
 from nomadpy.rpc.methods import job_logs
-from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError, UnsupportedError
+from nomadpy.runtime.errors import DefiniteError, NomadError, NotFoundError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.server.workloads.job_logs.merge import Merge
 
@@ -219,8 +219,6 @@ async def _receive(stream: Stream) -> LogBatch | None:
 def _reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "it did not respond in time"
-    if isinstance(error, UnsupportedError):
-        return "it or its server runs an older version; use alloc logs"
     if isinstance(error, NotFoundError):
         return "it is not connected to any server"
     return str(error)

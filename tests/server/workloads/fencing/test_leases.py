@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from nomadpy.agent import core_agent
 from nomadpy.agent.fencing import lease
 from nomadpy.models import calls
 from nomadpy.rpc.methods import allocs, jobs, nodes
@@ -143,13 +142,8 @@ async def test_a_fenced_sysbatch_task_does_not_count_as_complete(monkeypatch):
         assert site.world.state.alloc(alloc_id).client_status == "failed"
 
 
-@pytest.mark.parametrize("cause", ["older client", "invisible process"])
-async def test_a_client_without_a_watchdog_is_not_trusted(cause, monkeypatch):
-    if cause == "older client":
-        monkeypatch.setattr(core_agent, "FEATURES", "")
-        monkeypatch.setattr(lease, "lease_s", lambda _: None)
-    else:
-        monkeypatch.setattr(SimWatchdogs, "covers", lambda *_: False)
+async def test_a_client_without_a_watchdog_is_not_trusted(monkeypatch):
+    monkeypatch.setattr(SimWatchdogs, "covers", lambda *_: False)
     async with csi_world(1, plugin="") as site:
         host, alloc_id = await start(site, job(10))
         await host.crash(power=False)

@@ -113,7 +113,7 @@ Saves a snapshot and validates each host's configuration with the new version. T
 servers with the leader last, and then the other clients. Tasks keep running. A host that does not become healthy is
 rolled back, and the upgrade stops. Rerun the command to resume. It does not finalize the upgrade. Requires a management
 token.""",
-    examples=("nomadpy cluster upgrade", "nomadpy cluster upgrade -to 0.1.0+gd3f5f849"),
+    examples=("nomadpy cluster upgrade", "nomadpy cluster upgrade -to 0.5.0+g8cf0ff64"),
     flags=(
         text(
             "to", "Go back to this version, which must still be installed on the hosts.", "version"
