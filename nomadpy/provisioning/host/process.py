@@ -13,7 +13,9 @@ from typing import Self
 
 Report = Callable[[str], None]
 
-_SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin"
+_SYSTEM_PATH = (
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin:/root/.cargo/bin"
+)
 _SHOWN_LINES = 15
 
 

@@ -4,7 +4,9 @@
 
 download() {
     if command -v curl >/dev/null; then
-        curl --fail --silent --show-error --location --retry 2 --connect-timeout 20 --speed-time 60 --output "$2" "$1"
+        # Other users can see arguments, and a mirror's URL can have a password.
+        printf 'url = "%s"\n' "$1" |
+            curl --config - --fail --silent --show-error --location --retry 2 --connect-timeout 20 --speed-time 60 --output "$2"
     else
         /usr/lib/apt/apt-helper -qq -o APT::Sandbox::User=root download-file "$1" "$2"
     fi

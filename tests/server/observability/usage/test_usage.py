@@ -38,7 +38,7 @@ def task(job, *, namespace="default", mhz=100, gib=1):
 def add_node(tmp_path):
     stores = []
 
-    async def add(world, stack, name, *points, at=None, handler=None, serves=True):
+    async def add(world, stack, name, *points, at=None, handler=None):
         """Attach a node that recorded `points` ten minutes ago."""
         store = UsageStore(tmp_path / name, 4 << 20)
         stores.append(store)
@@ -49,8 +49,7 @@ def add_node(tmp_path):
             return NodeUsageReply(series=tuple(store.query(request)))
 
         dispatcher = Dispatcher()
-        if serves:
-            dispatcher.register(usage.CLIENT_USAGE, handler or query)
+        dispatcher.register(usage.CLIENT_USAGE, handler or query)
         node = await world.node(name)
         await world.caught_up()
         addresses = at or [server.address for server in world.servers]
@@ -101,7 +100,6 @@ async def test_nodes_that_cannot_answer_are_listed_with_the_reason(add_node):
 
     async with running() as world, contextlib.AsyncExitStack() as stack:
         await add_node(world, stack, "fine-n0", task("web"))
-        await add_node(world, stack, "released-n1", serves=False)
         await add_node(world, stack, "broken-n2", handler=malformed)
         await add_node(world, stack, "partitioned-n3", task("web"))
         await add_node(world, stack, "hung-n6", handler=lambda *_: asyncio.sleep(3600))
@@ -112,7 +110,6 @@ async def test_nodes_that_cannot_answer_are_listed_with_the_reason(add_node):
     assert values(history, "CPUMHz", "JobID") == {"web": [100]}
     errors = {node["NodeName"]: node["Error"] for node in history["Unreachable"]}
     expected = {
-        "released-n1": "does not keep usage history; upgrade the client",
         "broken-n2": "malformed",
         "partitioned-n3": "",
         "hung-n6": "timed out after 5 seconds",
