@@ -101,7 +101,8 @@ def deploy(
                 urls = addresses_of(client, plan.checked.stack)
                 checked = [] if ignore_requests or plan.scope.rollback_to else urls
                 rollout.failures = server_errors(check_until_started(client, namespace, checked))
-                if not rollout.failures:
+                is_unproven = deployer.release and deployer.release.verdict == "unknown"
+                if not (rollout.failures or is_unproven):
                     return StackDeployment(name, deployer.number, urls)
             state = read_stack(client, namespace, name)
             advice = deployer.recovery_advice(read_history(client, state))

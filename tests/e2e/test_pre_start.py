@@ -25,7 +25,7 @@ def test_steps_run_before_each_new_version_and_a_failure_keeps_the_old_one(tmp_p
 
         assert up("1") == ["migrate-1", "1"]
         assert up("1") == ["migrate-1", "1"]
-        assert up("2", "-no-deps", "web") == ["migrate-1", "migrate-2", "2"]
+        assert up("2", "-monitor", "-no-deps", "web") == ["migrate-1", "migrate-2", "2"]
         assert up("3", ending="false", status=1) == ["migrate-1", "migrate-2", "migrate-3", "2"]
         app.cli("stack", "rollback", app.name, "1")
         log = app.sh("web", "cat /data/log /own/file").split()

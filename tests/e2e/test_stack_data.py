@@ -151,7 +151,7 @@ def test_a_directory_copy_into_a_volume_saves_what_it_replaces(app, tmp_path):
 
 @pytest.mark.long
 def test_a_bad_file_fails_one_service_and_reverts_the_others(app):
-    def deploy(version, conf, status=0):
+    def deploy(version, conf, *flags, status=0):
         app.write("app.conf", conf)
         command = ["sh", "-c", "sh /app.conf && exec sleep 3600"]
         services = {
@@ -159,7 +159,7 @@ def test_a_bad_file_fails_one_service_and_reverts_the_others(app):
             "web": service("./app.conf:/app.conf:ro", command=command, depends_on=["api"]),
         }
         app.define(services, secrets={"token": {"external": True}})
-        return app.cli("up", status=status)
+        return app.cli("up", *flags, status=status)
 
     def history():
         return [
@@ -170,7 +170,7 @@ def test_a_bad_file_fails_one_service_and_reverts_the_others(app):
     app.cli("var", "put", f"nomad/jobs/{app.name}-api", "token=old")
     deploy("1", "true")
     assert "no earlier good release" in app.cli("stack", "rollback", app.name, status=1)
-    deploy("2", "true")
+    deploy("2", "true", "-monitor")
     web = app.allocations("web")
     printed = " ".join(deploy("3", "false", status=1).split())
     assert "file /app.conf: changed" in printed
@@ -196,9 +196,9 @@ def test_a_bad_file_fails_one_service_and_reverts_the_others(app):
 
 @pytest.mark.long
 def test_a_service_with_a_volume_rolls_back_only_if_its_data_cannot_have_changed(app):
-    def deploy(status, **fields):
+    def deploy(status, *flags, **fields):
         app.define({"a": service("data:/data", **fields)}, volumes={"data": None})
-        return " ".join(app.cli("up", status=status).split())
+        return " ".join(app.cli("up", *flags, status=status).split())
 
     def command():
         (group,) = app.site.api.get(f"/v1/job/{app.name}-a")["TaskGroups"]
@@ -217,7 +217,7 @@ def test_a_service_with_a_volume_rolls_back_only_if_its_data_cannot_have_changed
     assert app.sh("a", "cat /data/row") == "kept"
 
     overlap = {"update_config": {"order": "start-first"}}
-    deploy(0, deploy=overlap)
+    deploy(0, "-monitor", deploy=overlap)
     serving = app.allocations("a")
     deploy(1, command=["sh", "-c", "exit 3"], deploy=overlap)
     assert "exit 3" not in command()

@@ -7,6 +7,8 @@ import pytest
 
 from nomadpy.importers import compose
 from nomadpy.importers.compose import extensions
+from nomadpy.models.stacks.watch import watch_s_of
+from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import imported
 
 
@@ -30,3 +32,14 @@ def test_a_key_without_a_value_is_reported(key):
     """Otherwise, the task would become a long-running service unnoticed."""
     assert reasons(f"{key}:") == ["it has no value; give it one, or remove it"]
     assert reasons(f"{key}: !reset null") == []
+
+
+def test_a_longer_watch_is_stored_in_seconds_and_must_be_in_range():
+    def watch_s(value):
+        text = f"services:\n  a:\n    image: a\n    x-nomadpy-watch: {value}"
+        return watch_s_of([imported("compose", text, options={"compose_semantics": True}).job()])
+
+    assert watch_s("5m") == 300
+    for value in ("10s", "2h"):
+        with pytest.raises(InvalidRequestError, match="from 30s to 30m"):
+            watch_s(value)

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from nomadpy.feature_state.releases.release_trials import JobTrial
-from nomadpy.server.applications.releases import baseline, crashes
+from nomadpy.server.applications.releases.judging import verdicts
+from nomadpy.server.applications.releases.observing import baseline
 from tests.support import selection
 from tests.support.server.release_cases import CASES, OUTAGE_S, Case, check
 from tests.support.server.release_site import application, config_of, site
@@ -52,7 +53,7 @@ async def _no_trials(*_):
     [
         (JobTrial, "withholds", lambda *_: False, Case("4xx", "own-proxy", "clean")),
         (baseline, "plan_trials", _no_trials, Case("one-path", "four-replicas", "clean")),
-        (crashes, "MAX_CRASHES", 99, Case("crashing-worker", "one-replica", "clean")),
+        (verdicts, "MAX_CRASHES", 99, Case("crashing-worker", "one-replica", "clean")),
     ],
 )
 async def test_control_a_broken_build_is_caught(monkeypatch, owner, name, broken, case):

@@ -1,14 +1,12 @@
 """How long a command follows a release that the cluster can still revert."""
 
-import itertools
 from unittest import mock
 
 import pytest
 
 from nomadpy.api_client.errors import UsageError
 from nomadpy.importers.jobs.stack import JobText
-from nomadpy.models.jobs.health import JobHealth
-from nomadpy.models.stacks.release import WATCH_S, ReleaseFailure, ServiceRollout, StackRelease
+from nomadpy.models.stacks.release import ReleaseFailure, ServiceRollout, StackRelease
 from nomadpy.stacks.releases import following
 from nomadpy.stacks.releases.monitoring import watch_mode
 
@@ -16,7 +14,7 @@ from nomadpy.stacks.releases.monitoring import watch_mode
 @pytest.mark.parametrize(
     ("flag", "variable", "is_interactive", "mode"),
     [
-        (None, "", False, "until quiet"),
+        (None, "", False, "until verdict"),
         (None, "", True, "none"),
         (None, "false", False, "none"),
         (True, "false", True, "whole"),
@@ -35,43 +33,32 @@ def test_a_misspelled_setting_is_rejected(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("mode", "changed", "health", "fails_at_s", "expected"),
+    ("mode", "phases", "expected"),
     [
-        ("none", True, "healthy", 20, (0, 0)),
-        ("until quiet", True, "healthy", None, (0, 30)),
-        ("until quiet", False, "healthy", None, (0, 0)),
-        ("until quiet", True, "healthy", 20, (1, 20)),
-        ("until quiet", True, "failing", 50, (1, 50)),
-        ("until quiet", True, "failing", None, (0, WATCH_S)),
-        ("whole", True, "healthy", None, (0, WATCH_S)),
+        ("none", "rollout watch revert done", (0, "watch")),
+        ("none", "rollout revert done", (1, "done")),
+        ("until verdict", "rollout watch watch done", (0, "done")),
+        ("until verdict", "rollout watch revert done", (1, "revert")),
+        ("until verdict", "rollout revert done", (1, "done")),
+        ("whole", "rollout watch revert done", (1, "done")),
     ],
 )
-def test_the_watch_is_followed_for_longer_while_a_service_is_in_trouble(
-    mode, changed, health, fails_at_s, expected
-):
-    clock = mock.Mock()
+def test_each_mode_follows_a_release_as_far_as_it_needs(mode, phases, expected):
+    seen = []
 
     def watch_release(*_):
-        for second in itertools.count():
-            clock.monotonic.return_value = second
-            failure = ReleaseFailure(reason="It crashed") if second == fails_at_s else None
+        for phase in phases.split():
+            seen.append(phase)
             yield StackRelease(
                 id="r",
                 namespace="default",
                 stack="shop",
-                services=(ServiceRollout(job_id="web", changed=changed, state="ready"),),
-                phase="revert" if failure else "done" if second == WATCH_S else "watch",
-                failure=failure,
+                services=(ServiceRollout(job_id="web", changed=True, state="ready"),),
+                phase=phase,
+                failure=ReleaseFailure(reason="It crashed") if "revert" in seen else None,
             )
 
-    clock.monotonic.return_value = 0
-    with mock.patch.multiple(
-        following,
-        SystemClock=clock,
-        watch_release=watch_release,
-        job_health=lambda *_: JobHealth(state=health),
-        watch_job=lambda *_: iter([[]]),
-    ):
+    with mock.patch.object(following, "watch_release", watch_release):
         jobs = [JobText("web", "default", "", {})]
         status = following.ReleaseFollower(mock.MagicMock(watch_mode=mode), jobs, "r").follow()
-    assert (status, clock.monotonic()) == expected
+    assert (status, seen[-1]) == expected

@@ -79,4 +79,5 @@ ROUTES = [
     Route("PUT POST", "/v1/releases", _submit),
     Route("PUT POST", "/v1/releases/scale", _scale),
     Route("GET", "/v1/release/{id}", reader(releases.GET)),
+    Route("GET", "/v1/release/{id}/evidence", reader(releases.EVIDENCE)),
 ]

@@ -47,9 +47,9 @@ from nomadpy.stacks.releases.monitoring import WatchMode, watch_mode
 
 _MONITOR = Flag(
     "monitor",
-    "Wait for all three minutes in which crashes and failing requests revert the release, and fail if they do. Without "
-    "a terminal, the default is to wait for 30 seconds, and for the rest if a service is in trouble. -monitor=false does not "
-    "wait. Defaults to NOMADPY_MONITOR.",
+    "Wait for the release's verdict and for any revert, and fail unless it passes. That takes about 30 seconds, or up to "
+    "three minutes while in doubt. Without a terminal, the default is to wait for the verdict. -monitor=false returns "
+    "as soon as the release runs. Defaults to NOMADPY_MONITOR.",
 )
 _SELECTION_FLAGS = (
     many(
@@ -284,7 +284,8 @@ def _deploy(call: Call, plan: StackPlan, mode: WatchMode) -> int:
         label = f" release {deployer.number}" if deployer.number else ""
         call.client.warn(f'\nStack "{stack.name}" did not deploy{label}. {advice}')
         return status
-    show_success(call, plan)
+    is_watched = deployer.release is not None and deployer.release.phase == "watch"
+    show_success(call, plan, is_watched=is_watched)
     return 0
 
 

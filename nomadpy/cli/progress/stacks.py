@@ -42,6 +42,9 @@ from nomadpy.stacks.rollout import Rollout
 if TYPE_CHECKING:
     from nomadpy.stacks.reporting.url_checks import UrlCheck
 
+_UNPROVEN = 2
+"""The exit code for a release whose verdict is unknown."""
+
 
 class _ReleaseFollower(Follower):
     """Does not mention job versions, whose numbers would be mistaken for releases."""
@@ -151,14 +154,15 @@ def show_dry_run(call: Call, plan: StackPlan) -> int:
     return 0
 
 
-def show_success(call: Call, plan: StackPlan) -> None:
+def show_success(call: Call, plan: StackPlan, *, is_watched: bool = False) -> None:
     """Print a deployed stack's URLs and what its data survives. Raises CliError if a URL keeps returning server errors."""
     urls = addresses_of(call.client, plan.checked.stack)
     checks = [] if call.options.on("detach") else working_urls(call, plan, urls)
     name, is_on_screen = plan.checked.stack.name, _screen(call) is not None
     is_brief = not (call.options.on("verbose") or plan.changes_jobs)
     result = f'Stack "{name}" is {"submitted" if call.options.on("detach") else "up"}.'
-    say(result if is_on_screen else f"\n{result}")
+    watched = ["The release is still being watched."] if is_watched else []
+    say(" ".join([result, *watched]) if is_on_screen else "\n".join(["", result, *watched]))
     _show_urls(call, urls, checks)
     if not is_brief and (call.options.on("detach") or not is_on_screen):
         hint = format_command(
@@ -263,7 +267,10 @@ def follow_stack(
 
 
 def conclude(call: Call, deployer: Deployer, status: int) -> int:
-    """Record a rollout's result, and return the exit code. After a failure, print which release each job runs."""
+    """Record a rollout's result, and return the exit code. After a failure, print which release each job runs.
+
+    Raises CliError if the release stays without having passed.
+    """
     show_step(call, "Recording the result")
     if status := deployer.finish(status, is_detached=call.options.on("detach")):
         state = read_stack(call.client, deployer.plan.state.namespace, deployer.plan.state.name)
@@ -275,6 +282,15 @@ def conclude(call: Call, deployer: Deployer, status: int) -> int:
             say("\n" + services_table(call.client, state, history))
         if advice := deployer.recovery_advice(history):
             call.client.report(advice)
+    elif (release := deployer.release) and release.verdict == "unknown":
+        hint = format_command(
+            call.client.settings, "stack rollback", [release.stack], namespace=release.namespace
+        )
+        raise CliError(
+            f'Release {release.number} of stack "{release.stack}" is running, but it has not passed.\n'
+            f"To judge it again, repeat this command. To undo it, run: {hint}",
+            status=_UNPROVEN,
+        )
     return status
 
 

@@ -3,6 +3,7 @@
 from nomadpy.fsm.commands.base import Command
 from nomadpy.fsm.commands.jobs import JobRegister
 from nomadpy.fsm.commands.variables import VariableSet
+from nomadpy.models.stacks.observations import Observation
 from nomadpy.models.stacks.parts import ReleasePart
 from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.models.stacks.stack import StoredStack
@@ -31,6 +32,13 @@ class ReleasesDelete(Command, frozen=True, kw_only=True, omit_defaults=True, tag
     """Delete releases."""
 
     release_ids: list[str]
+
+
+class ReleaseObserve(Command, frozen=True, kw_only=True, omit_defaults=True, tag=149):
+    """Add an observation to a release that has not ended. The release's own indexes and times stay as they are."""
+
+    release_id: str
+    observation: Observation
 
 
 class ReleaseStage(Command, frozen=True, kw_only=True, omit_defaults=True, tag=150):

@@ -47,6 +47,10 @@ def apply_release_write(tx: Transaction, c: commands.ReleaseWrite) -> object:
     return release.id
 
 
+def apply_release_observe(tx: Transaction, c: commands.ReleaseObserve) -> None:
+    releases.observe(tx, c.release_id, c.observation)
+
+
 def apply_releases_delete(tx: Transaction, c: commands.ReleasesDelete) -> None:
     for release_id in c.release_ids:
         tx.delete(RELEASES, release_id)

@@ -1,9 +1,11 @@
 """Reads and writes for the releases of stacks. Apart from scalings, only a stack's newest release can be unfinished."""
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.stacks.history import DEPLOYED, FAILED, MAX_RELEASES, SUBMITTED, SUPERSEDED
+from nomadpy.models.stacks.observations import MAX_OBSERVATIONS, OBSERVATIONS_FORMAT, Observation
 from nomadpy.models.stacks.release import ReleaseFailure, StackRelease, StoredRelease
 from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
@@ -46,11 +48,21 @@ def put(tx: Transaction, row: StoredRelease) -> None:
         else:
             _end_predecessor(tx, release)
         row = row.updated(create_index=tx.index, submit_time=tx.now_ns)
-    for overlapped in row.shares_failure_with:
+    for overlapped in row.overlapped or ():
         earlier = tx.rows(RELEASES).get(overlapped.id)
-        if earlier and earlier.release.status == DEPLOYED:
+        is_undone = overlapped.number > row.fallback.number
+        if is_undone and earlier and earlier.release.status == DEPLOYED:
             _store(tx, earlier.updated(status=FAILED, failure=release.failure))
-    _store(tx, row)
+    stored = tx.rows(RELEASES).get(release.id)
+    _store(tx, replace(row, observations=stored.observations if stored else UNSET))
+
+
+def observe(tx: Transaction, release_id: str, observation: Observation) -> None:
+    """Add an observation, unless the release has ended."""
+    row = tx.rows(RELEASES).get(release_id)
+    if row and row.release.phase != "done":
+        observations = (*(row.observations or ()), observation)[-MAX_OBSERVATIONS:]
+        tx.put(RELEASES, release_id, replace(row, observations=observations))
 
 
 def _make_room_for_scaling(tx: Transaction, release: StackRelease) -> None:
@@ -62,7 +74,10 @@ def _make_room_for_scaling(tx: Transaction, release: StackRelease) -> None:
 def _end_predecessor(tx: Transaction, release: StackRelease) -> None:
     earlier = of_stack(tx, release.namespace, release.stack)
     if earlier and earlier[0].release.phase != "done":
-        _store(tx, _superseded(earlier[0]))
+        row = _superseded(earlier[0])
+        if tx.log_format() >= OBSERVATIONS_FORMAT and not row.release.verdict:
+            row = _unproven(row)
+        _store(tx, row)
     _forget_oldest(tx, earlier)
 
 
@@ -74,12 +89,20 @@ def _superseded(row: StoredRelease) -> StoredRelease:
     return row.updated(phase="done", status=SUPERSEDED, failure=failure)
 
 
+def _unproven(row: StoredRelease) -> StoredRelease:
+    note = "The next release began before this one had passed, so no revert returns to it."
+    is_noted = row.release.status == DEPLOYED and not row.was_deployed
+    return row.updated(verdict="unknown", notes=(*row.release.notes, *([note] if is_noted else [])))
+
+
 def _forget_oldest(tx: Transaction, rows: list[StoredRelease]) -> None:
     numbers: set[int] = set()
     for position, row in enumerate(rows):
         is_needed = row.release.number not in numbers and len(numbers) < MAX_RELEASES
         if position >= _KEPT_ATTEMPTS and not is_needed:
             tx.delete(RELEASES, row.release.id)
+        elif position >= _KEPT_ATTEMPTS and row.observations:
+            tx.put(RELEASES, row.release.id, replace(row, observations=UNSET))
         numbers.add(row.release.number)
 
 

@@ -19,6 +19,7 @@ from nomadpy.importers.model import (
 from nomadpy.importers.source import Field
 from nomadpy.models.jobs.resizing import IN_PLACE, REPLACE
 from nomadpy.models.jobs.stack_meta import UPDATE_GROUP_KEY
+from nomadpy.models.stacks.watch import MAX_WATCH_S, QUIET_S, WATCH_KEY, parse_watch
 
 MODES: dict[str, JobType] = {
     "replicated": "service",
@@ -58,6 +59,10 @@ def add_deployment(
     group.meta = deploy["labels"].mapping()
     if name := service["x-nomadpy-update-group"].text():
         group.meta[UPDATE_GROUP_KEY] = slug(name)
+    if watch := service["x-nomadpy-watch"]:
+        group.meta[WATCH_KEY] = str(round(watch.seconds()))
+        if parse_watch(group.meta[WATCH_KEY]) is None:
+            raise watch.invalid(f"a duration from {QUIET_S}s to {MAX_WATCH_S // 60}m")
     deploy.accept(endpoint_mode="vip")
     _resources(service, group.containers[0])
     _placement(deploy["placement"], group)

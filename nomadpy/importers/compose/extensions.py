@@ -18,6 +18,7 @@ _KEYS = {
         "schedule",
         "secret-env",
         "update-group",
+        "watch",
     ),
     "a volume": ("replication", "shared"),
 }

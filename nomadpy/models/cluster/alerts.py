@@ -43,6 +43,7 @@ KINDS = {
     "disk-abandoned": "node:read",
     "file-not-saved": "namespace:read-job",
     "release-failed": "namespace:read-job",
+    "release-unproven": "namespace:read-job",
     "release-slow": "namespace:read-job",
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",

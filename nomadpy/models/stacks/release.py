@@ -7,16 +7,16 @@ import msgspec
 from nomadpy.models.base import Wire
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobSubmission
-from nomadpy.models.stacks.history import SUBMITTED
+from nomadpy.models.stacks.history import DEPLOYED, SUBMITTED
+from nomadpy.models.stacks.observations import Observation
 from nomadpy.models.stacks.trial import Trial
 
 MAX_JOBS = 500
 MAX_TEXT = 200
 """Characters, for each part of a release's origin."""
-WATCH_S = 180
-"""How long the requests and crashes of a deployed release can still fail it."""
 
 Phase = Literal["rollout", "verify", "watch", "revert", "done"]
+Verdict = Literal["pass", "fail", "unknown"]
 Cause = Literal["", "service", "requests", "replaced"]
 
 
@@ -79,6 +79,8 @@ class StackRelease(Wire, frozen=True, kw_only=True):
     - reverts: the jobs that the leader returns to release `reverts_to` after a failure.
     - notes: sentences on what a rollback did, and what it left alone.
     - checked_urls: the URLs that worked before, and so must keep working.
+    - watch_until: the latest time at which its watch is expected to end.
+    - verdict: it is set once, and never changes. A cluster whose upgrade is not finalized leaves it out.
     - is_scaling: it changes only counts. It has no number, runs alongside the stack's other releases, and is never reverted.
     """
 
@@ -103,6 +105,7 @@ class StackRelease(Wire, frozen=True, kw_only=True):
     create_index: int = 0
     modify_index: int = 0
     is_scaling: bool | msgspec.UnsetType = msgspec.UNSET
+    verdict: Verdict | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def has_result(self) -> bool:
@@ -120,6 +123,8 @@ class StackRelease(Wire, frozen=True, kw_only=True):
         sentences = [f"{self.failure.reason}."] if self.failure else []
         if self.phase == "revert":
             sentences.append(f"The cluster began returning to release {self.reverts_to}.")
+        elif self.phase == "watch":
+            sentences.append("It is still being watched.")
         return [*sentences, *self.notes]
 
     def with_steps(self, steps: tuple[ServiceRollout, ...]) -> StackRelease:
@@ -177,10 +182,7 @@ class Fallback(Wire, frozen=True, kw_only=True):
 
 
 class OverlappedRelease(Wire, frozen=True, kw_only=True):
-    """A deployed release whose watch a later one has taken over. jobs: those that it changed.
-
-    fallback: where the later release returns to if this one is to blame.
-    """
+    """In log format 15, a deployed release whose watch a later one took over, and that failed if a revert went past it."""
 
     id: str
     number: int
@@ -189,12 +191,21 @@ class OverlappedRelease(Wire, frozen=True, kw_only=True):
     fallback: Fallback
 
 
+class ReleaseEvidence(Wire, frozen=True, kw_only=True):
+    """Everything that a release's requests and crashes are judged by."""
+
+    release: StackRelease
+    baseline: Baseline
+    trials: dict[str, Trial]
+    observations: tuple[Observation, ...]
+
+
 class StoredRelease(Wire, frozen=True, kw_only=True):
     """A release, with what only the leader needs.
 
-    was_deployed: an earlier attempt with this number succeeded. restarts: by allocation, when verification began.
+    was_deployed: an earlier attempt with this number passed. restarts: by allocation, when verification began.
     trials: by job. slowness: a sentence about a path that has become much slower, or "".
-    overlapped: oldest first. It is unset if there are none.
+    overlapped: only old log entries set it. observations: oldest first, and only `ReleaseObserve` writes them.
     """
 
     release: StackRelease
@@ -207,11 +218,24 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
     trials: dict[str, Trial] = _empty()
     slowness: str = ""
     overlapped: tuple[OverlappedRelease, ...] | msgspec.UnsetType = msgspec.UNSET
+    observations: tuple[Observation, ...] | msgspec.UnsetType = msgspec.UNSET
 
     @property
-    def shares_failure_with(self) -> list[OverlappedRelease]:
-        """The overlapped releases that have failed along with this one, which returns to an earlier release."""
-        return [entry for entry in self.overlapped or () if entry.number > self.fallback.number]
+    def evidence(self) -> ReleaseEvidence:
+        """The input of its verdict."""
+        return ReleaseEvidence(
+            release=self.release,
+            baseline=self.baseline,
+            trials=self.trials,
+            observations=self.observations or (),
+        )
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether a revert may return to it. A release from before verdicts were stored passed if its watch ended."""
+        release = self.release
+        is_watched = release.status == DEPLOYED and release.phase == "done"
+        return self.was_deployed or (is_watched and release.verdict != "unknown")
 
     @property
     def has_evidence_to_watch(self) -> bool:
@@ -223,7 +247,7 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
     def blames_own_changes(self) -> bool:
         """Whether its failure withdraws a `deployed` status, because its requests or changed jobs failed during the watch."""
         failure = self.release.failure
-        if failure is None:
+        if failure is None or self.was_deployed:
             return False
         is_watched = bool(self.release.watch_until) and failure.job_id in self.baseline.steady_jobs
         return failure.cause == "requests" or is_watched

@@ -15,12 +15,13 @@ RECOVERY_S = 90
 SETTLE_S = 3
 """How long a new task without a deployment is watched, so that one that crashes on startup is reported."""
 MAX_RESTARTS = 5
+"""How many attempts a new instance gets to start. Until the rollout ends, what it depends on may be starting too."""
+MAX_CRASHES = 3
+"""How many crashes of one instance fail a release after its rollout."""
 VOLUME_CHOICE_S = 10
 """How long a task gets to notice that its volume's conflict has just been resolved."""
 REPORT_TIMEOUT_S = 30
 """How long the servers get to learn about an exit that the task's node already knows about."""
-_MAX_CRASHES = 2
-"""A service may crash once more while a dependency that was just replaced is starting."""
 _CRASH_LOOP_S = 60
 
 Verdict = Literal["works", "warn", "wait", "fails"]
@@ -50,7 +51,7 @@ class HealthWatch:
         is_down = health.desired > 0 and health.running == 0
         if health.state == states.DEGRADED and not (health.task or is_down):
             return "wait" if is_on_probation else "warn"
-        if health.state == states.FAILED or crashes >= _MAX_CRASHES:
+        if health.state == states.FAILED or crashes >= MAX_CRASHES:
             return "fails"
         return "wait" if elapsed_s < RECOVERY_S else "fails"
 

@@ -14,6 +14,8 @@ from nomadpy.rpc.method import SERVERS, Method, read, write
 
 LIST = read("Release.List", "namespace:read-job")
 GET = read("Release.Get", "namespace:read-job")
+EVIDENCE = read("Release.Evidence", "namespace:read-logs")
+"""It has the paths of requests, which are otherwise shown only with the logs."""
 SUBMIT = write(
     "Release.Submit",
     ReleaseSubmit,

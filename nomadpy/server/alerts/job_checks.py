@@ -68,10 +68,20 @@ def health(facts: Facts) -> Results:
         yield condition.problem(
             "warning" if is_batch or state == states.DEGRADED else "critical",
             f"The job {'has' if state == states.FAILED else 'is'} {state}: {reason}",
-            _inspect(job),
+            _inspect(job) + _rollback_offer(facts, job),
             wait_s=wait_s,
             group=_group(job),
         )
+
+
+def _rollback_offer(facts: Facts, job: Job) -> str:
+    """Return a sentence if a stack's release has changed the job in the last hour. Its verdict is final, so nothing else undoes it."""
+    if job.submit_time < facts.now_ns - HOUR:
+        return ""
+    for mark in facts.releases_of(facts.state, job.namespace, [job.id])[-1:]:
+        if mark.stack and mark.number > 1 and facts.now_ns - HOUR <= mark.time <= job.submit_time:
+            return f" To undo {mark.label}, run {command('stack rollback', job.namespace, mark.stack)}."
+    return ""
 
 
 def memory(facts: Facts) -> Results:

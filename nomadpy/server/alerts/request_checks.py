@@ -152,12 +152,13 @@ def _problem(
     else:
         inspect = command("ingress traffic", namespace, condition.subject.removeprefix("service/"))
     restart_ns = _restart_ns(facts, condition, job_ids)
+    next_step = f"See {inspect} and the application's logs."
+    if (release := _recent_release(facts, condition, job_ids, restart_ns)) and stack:
+        next_step += f" To undo the release, run {command('stack rollback', namespace, stack)}."
     problem = condition.problem(
         severity,
-        cause
-        + _recent_release(facts, condition, job_ids, restart_ns)
-        + _backends(facts, namespace, job_ids),
-        f"See {inspect} and the application's logs.",
+        cause + release + _backends(facts, namespace, job_ids),
+        next_step,
         wait_s=_WAITS_S[condition.kind],
     )
     alert = replace(problem.alert, start_time=restart_ns, jobs=tuple(job_ids))

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from nomadpy.api_client.routes.releases import watch_release
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.allocations.allocation import AllocationListStub
-from nomadpy.models.allocations.task_failure import last_failure
-from nomadpy.models.jobs.health import FAILING_REQUESTS, UNHEALTHY
+from nomadpy.models.jobs.health import UNHEALTHY
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
-from nomadpy.models.stacks.release import WATCH_S, ServiceRollout, StackRelease
+from nomadpy.models.stacks.release import ServiceRollout, StackRelease
 from nomadpy.models.stacks.verdict import RECOVERY_S, describe_health
+from nomadpy.models.stacks.watch import DOUBT_S
 from nomadpy.models.statuses import NOT_PLACED
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import one_line
@@ -27,8 +27,6 @@ from nomadpy.stacks.releases.monitoring import (
 
 _QUIET_S = 0.9
 """An unchanged stack has its result sooner, so it costs no requests for details."""
-QUIET_WATCH_S = 30
-"""How long a release must run without a crash or a health problem before `until quiet` stops following it."""
 
 
 class ReleaseFollower:
@@ -43,8 +41,7 @@ class ReleaseFollower:
         self._monitored: dict[str, int | None] = {}
         self._reported: set[str] = set()
         self._has_explained = False
-        self._watch_began_s: float | None = None
-        self._is_in_doubt = False
+        self._has_seen_watch = False
 
     def follow(self) -> int:
         """Return 0 if the release is deployed, 1 once it has failed and any revert has ended, or NOT_PLACED."""
@@ -74,44 +71,11 @@ class ReleaseFollower:
         mode = self._rollout.watch_mode
         if release.phase == "done":
             return True
-        if release.failure and mode == "until quiet" and self._watch_began_s is not None:
-            return True  # The verdict is final, and the cluster finishes the revert.
-        if not release.has_result:
-            return False
-        if release.failure or mode == "none":
-            return True
-        return mode == "until quiet" and self._has_been_quiet(release)
-
-    def _has_been_quiet(self, release: StackRelease) -> bool:
-        """Once a changed job has crashed or is unhealthy, only the end of the watch settles the release."""
-        if not (changed := [self._job(step.job_id) for step in release.services if step.changed]):
-            return True
-        now_s = SystemClock.monotonic()
-        if self._watch_began_s is None:
-            self._watch_began_s = now_s
-        if self._is_in_doubt or now_s < self._watch_began_s + QUIET_WATCH_S:
-            return False
-        if doubtful := [job.id for job in changed if self._has_had_trouble(job, release)]:
-            self._is_in_doubt = True
-            text = (
-                f"Watching for longer, because {', '.join(doubtful)} has restarted or is unhealthy."
-            )
-            self._client.report(one_line(text))
-        return not doubtful
-
-    def _has_had_trouble(self, job: JobText, release: StackRelease) -> bool:
-        health = job_health(self._client, job)
-        if health and (health.state in UNHEALTHY or health.reason_code == FAILING_REQUESTS):
-            return True
-        # A crash while a dependency was starting says nothing about the release.
-        watch_began_ns = release.watch_until - WATCH_S * SECOND
-        allocs = next(watch_job(self._client, AllocationListStub, job, "allocations"))
-        return any(
-            (failure := last_failure(task)) is not None and failure.time_ns > watch_began_ns
-            for alloc in allocs
-            if alloc.desired_status == "run"
-            for task in (alloc.task_states or {}).values()
-        )
+        self._has_seen_watch |= release.phase == "watch"
+        if release.phase == "watch":
+            return mode == "none"
+        # The verdict is final, and the cluster finishes the revert.
+        return bool(release.failure) and mode == "until verdict" and self._has_seen_watch
 
     def _monitor_next(self, release: StackRelease) -> int | None:
         for step in release.steps:
@@ -160,10 +124,10 @@ class ReleaseFollower:
     def _explain_wait(self, release: StackRelease) -> None:
         if release.phase == "watch" and "watch" not in self._reported:
             self._reported.add("watch")
-            seconds = (release.watch_until - release.modify_time) // 10**9
-            if self._rollout.watch_mode == "until quiet":
-                seconds = min(seconds, QUIET_WATCH_S)
-            self._client.report(f"Watching the release's requests for {seconds}s.", "step")
+            seconds = round((release.watch_until - release.modify_time) / SECOND) - DOUBT_S
+            self._client.report(
+                f"Watching the release for {seconds}s, or longer if anything is suspicious.", "step"
+            )
         elif release.phase == "revert" and "revert" not in self._reported:
             self._reported.add("revert")
             self._client.report("Waiting for the revert to finish.", "step")

@@ -24,8 +24,8 @@ from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime.printable import each_line, one_line
 
 MONITOR_VARIABLE = "NOMADPY_MONITOR"
-WatchMode = Literal["none", "until quiet", "whole"]
-"""How much to follow of the time in which the cluster can still revert a deployed release. See following.py."""
+WatchMode = Literal["none", "until verdict", "whole"]
+"""How far to follow a deployed release: not at all, until its verdict, or through the revert that may follow too."""
 
 
 def watch_mode(monitor: bool | None, *, is_interactive: bool) -> WatchMode:
@@ -37,7 +37,7 @@ def watch_mode(monitor: bool | None, *, is_interactive: bool) -> WatchMode:
             )
         monitor = text in ("true", "1")
     if monitor is None:
-        return "none" if is_interactive else "until quiet"
+        return "none" if is_interactive else "until verdict"
     return "whole" if monitor else "none"
 
 

@@ -19,6 +19,7 @@ _WITH_VALUES = {
     r"Config\.readonly_rootfs": "read_only",
     r"Config\.(init|privileged|tty|shm_size|pids_limit|runtime|network_mode)": r"\1",
     r"Meta\[nomadpy_update_group\]": "x-nomadpy-update-group",
+    r"Meta\[nomadpy_watch_seconds\]": "x-nomadpy-watch",
     r"User": "user",
     r"Meta\[nomadpy_shared_mounts\]": "shared volumes",
     r"Meta\[nomadpy_single_writer_mounts\]": "single-writer volumes",

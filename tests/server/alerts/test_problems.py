@@ -163,6 +163,17 @@ async def slow_release(start, _):
     await site.up(release_site.web(3))
 
 
+async def unproven_release(start, _):
+    site = await start(release_site.site())
+    await site.up(release_site.web(1))
+    await site.up(release_site.web(2))
+    site.has_visitors = False
+    site.outage_until_s = site.now_s + 900
+    yield site.app.world
+    site.outage_until_s = 0
+    await site.up(release_site.web(3), ignore_requests=True)
+
+
 async def _periodic(start):
     world = await start(running())
     node = await world.node()
@@ -448,6 +459,7 @@ CASES = [
     (failover, "job-failed-over", "warning job/web", "took over"),
     (rolled_back_deployment, "deployment-failed", "warning job/web", "rolling back"),
     (reverted_release, "release-failed", "warning stack/app", "returned web to release 1"),
+    (unproven_release, "release-unproven", "warning stack/app", "probably outside this release"),
     (slow_release, "release-slow", "warning stack/app", "Since release 2"),
     (failed_run, "job-unhealthy", "warning job/web", "last run"),
     (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),

@@ -161,6 +161,7 @@ ROWS = [
     Row("GET", "/v1/stack/none", "namespace:read-job", 404),
     Row("DELETE", "/v1/stack/none", f"{_SUBMIT}|namespace:purge-job"),
     Row("GET", "/v1/release/none", "namespace:read-job", 404),
+    Row("GET", "/v1/release/none/evidence", "namespace:read-logs", 404),
     # -- runs, which are our own
     Row("PUT POST", "/v1/job/{job}/runs", "namespace:dispatch-job", 400, 404, body={}),
     Row("GET", "/v1/job/{job}/runs", "namespace:read-job", missing=404),

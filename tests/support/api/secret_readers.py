@@ -36,6 +36,7 @@ _LISTS = {
 }
 _REAL_PATHS = {
     "/v1/release/none": "/v1/release/{release}",
+    "/v1/release/none/evidence": "/v1/release/{release}/evidence",
     "/v1/run/none": "/v1/run/{job}",
     "/v1/service/none": "/v1/service/near",
     "/v1/volume/csi/none": "/v1/volume/csi/disk",

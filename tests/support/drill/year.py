@@ -145,7 +145,12 @@ class Year:
 
     @contextlib.contextmanager
     def mistake(self, name, right, wrong):
-        """Give the checkout a new version with a bug during the block."""
+        """Give the checkout a new version with a bug during the block, once a revert would return to the current one."""
+        wait(
+            lambda: "still being watched" not in self.nomadpy("stack history"),
+            "the current release's verdict",
+            seconds=240,
+        )
         before = self.version
         self.edit(name, right, wrong)
         self.change_code()

@@ -60,6 +60,7 @@ from nomadpy.feature_state.recommendations import (
 )
 from nomadpy.feature_state.regions import RegionServersSet, Replicate
 from nomadpy.feature_state.releases.commands import (
+    ReleaseObserve,
     ReleasesDelete,
     ReleaseStage,
     ReleaseUnstage,
@@ -143,6 +144,7 @@ from nomadpy.models.nodes.volume_replica import ReplicaGeneration, ReplicationPo
 from nomadpy.models.quotas.quota import QuotaLimit, QuotaResources, QuotaSpec, QuotaStorage
 from nomadpy.models.scheduling.plan import AllocStop, DeploymentStatusUpdate
 from nomadpy.models.stacks.history import JobRelease, Release, ReleaseList
+from nomadpy.models.stacks.observations import Observation, Tally
 from nomadpy.models.stacks.parts import JobStart, ReleasePart
 from nomadpy.models.stacks.release import ServiceRollout, StackRelease, StagedJob, StoredRelease
 from nomadpy.models.stacks.stack import StoredStack
@@ -890,6 +892,15 @@ COMMANDS: list[c.Command] = [
     c.RunsArchive(segments=[b"compressed runs"], oversized=["r2"]),
     c.RunSegmentCompact(number=512, erased=(0, 7), data=b"compressed runs"),
     c.RunSegmentsDelete(numbers=[512, 513]),
+    ReleaseObserve(
+        release_id="l1",
+        observation=Observation(
+            time=1,
+            stage="watch",
+            tallies=(Tally(service="web", path="GET shop/", requests=9, errors={"1a2b": 2}),),
+            failing_urls={"https://shop/": 500},
+        ),
+    ),
     ReleaseStage(
         part=ReleasePart(
             write_id="w1",

@@ -3,6 +3,8 @@
 import itertools
 from typing import NamedTuple
 
+from nomadpy.models.stacks.calls import NO_RESPONSE
+
 GOOD = ("good", "slow-start")
 EVERY_PAGE = ("5xx", "4xx", "hanging")
 KINDS = (*GOOD, *EVERY_PAGE, "one-path", "crashing-worker")
@@ -12,6 +14,27 @@ HISTORIES = ("clean", "after-failure", "background-errors", "outside-outage")
 """The outage begins when the first new instance is placed."""
 WARM_UP_S = 25
 OUTAGE_S = 40
+VISITS = (("GET", "/"), ("GET", "/"), ("GET", "/list"), ("POST", "/orders"))
+_SOON_S = 14
+"""This is after a trial, and before the end of a watch."""
+
+
+def own_status(kind, uptime_s, method, path, chance):
+    """Return what an instance of some kind responds with if everything that it depends on works."""
+    match kind:
+        case "slow-start" if uptime_s < WARM_UP_S:
+            return 503
+        case "one-path" | "one-path-4xx" if method == "POST":
+            return 500 if kind == "one-path" else 403
+        case "one-page" if path == "/list":
+            return 404
+        case "fails-soon" if uptime_s > _SOON_S:
+            return 500
+        case "half-fails-soon" if uptime_s > _SOON_S and chance.random() < 0.5:
+            return 500
+        case "fails-later" if uptime_s > 60:
+            return 500
+    return {"5xx": 500, "4xx": 400, "hanging": NO_RESPONSE}.get(kind, 200)
 
 
 class Case(NamedTuple):
@@ -34,7 +57,7 @@ class Case(NamedTuple):
     def verdict(self):
         """The release's status, or None where nothing that the cluster can see tells good and bad apart."""
         if self.kind in GOOD:
-            # The old instance has stopped by the time that the outage shows.
+            # Without an old instance to compare with, an outage fails the release.
             return None if self.history == "outside-outage" and not self.overlaps else "deployed"
         # Requests to a published port are not logged.
         return None if (self.kind, self.shape) == ("one-path", "published-port") else "failed"

@@ -8,23 +8,29 @@ import random
 from nomadpy.agent.ingress.requests.history import RequestHistory
 from nomadpy.feature_state.network.proxied_services import direct_instances
 from nomadpy.models import gotime
-from nomadpy.models.allocations.allocation import TaskEvent, TaskState
-from nomadpy.models.calls import ServiceReport
+from nomadpy.models.allocations.allocation import (
+    Allocation,
+    AllocDeploymentStatus,
+    TaskEvent,
+    TaskState,
+)
+from nomadpy.models.calls import ServiceReport, UpdateAllocsRequest
 from nomadpy.models.jobs.service import ReportedService
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
 from nomadpy.models.network.requests import LoggedRequest, NodeMatches
 from nomadpy.models.stacks.calls import NO_RESPONSE, PageStatuses, UrlStatuses
 from nomadpy.rpc.dispatch import Dispatcher
-from nomadpy.rpc.methods import releases, requests, service_registrations
+from nomadpy.rpc.methods import nodes, releases, requests, service_registrations
+from nomadpy.runtime.errors import NomadError
 from nomadpy.server.networking.ingress.route_table import claimed_routes, with_instances
 from nomadpy.server.workloads.deployments.progress import is_healthy
-from tests.support.server.release_cases import WARM_UP_S, Visit
+from tests.support.server.release_cases import VISITS, Visit, own_status
+from tests.support.server.release_sequences import Truth
 from tests.support.server.release_world import OVERLAPS, service, stack
 from tests.support.server.server_world import SECOND
 
 HOST = "site.example.test"
 PORT = 18080
-VISITS = (("GET", "/"), ("GET", "/"), ("GET", "/list"), ("POST", "/orders"))
 _STEP_S = 0.25
 _VISITS_PER_STEP = 3
 _TASK_EVERY_S = 15
@@ -65,17 +71,20 @@ class Site:
         self.unrouted = 0
         self.error_ratio = 0
         self.outage_until_s = 0
-        self.has_form_outage = False
+        self.form_outage_until_s = 0
+        self.truth = Truth()
         self.has_visitors = True
         self.fewest_serving = 99
         self.on_start = lambda _alloc: None
         self._world = app.world
+        self._clock = app.world.leader.server.core.clock
         self._random = random.Random(seed)
         self._history = RequestHistory()
         self._log = []
         self._counted = 0
         self._started_s = {}
         self._events = {}
+        self._restarting = set()
         self._routes = (None, [])
 
     @property
@@ -95,6 +104,7 @@ class Site:
 
     async def wait(self, until="done"):
         for _ in range(2000):
+            await self._world.has_leader()
             release = self.app.release
             if release.phase == "done" or (until == "has_result" and release.has_result):
                 await asyncio.sleep(1)
@@ -113,37 +123,65 @@ class Site:
     async def run(self):
         while True:
             await asyncio.sleep(_STEP_S)
-            if self._world.cluster.leader() is None:
-                continue
+            await self._world.has_leader()
             for alloc in self.app.node.allocs():
                 await self._advance(alloc)
+            await self._world.has_leader()
             serving = direct_instances(self._world.state, "default", "web")
             self.fewest_serving = min(self.fewest_serving, len(serving))
             for _ in range(_VISITS_PER_STEP if self.has_visitors else 0):
                 self._visit(*self._random.choice(VISITS))
 
+    def restart_all(self, job_id=""):
+        """Restart the tasks as a changed secret does. They exit with an error when they get the signal."""
+        self._restarting = {
+            alloc.id for alloc in self.app.node.wanted() if job_id in ("", alloc.job_id)
+        }
+
+    async def _call(self, method, request):
+        """Retry across an election, as a client does."""
+        while True:
+            with contextlib.suppress(NomadError):
+                return await self._world.call(method, request, at=await self._world.has_leader())
+            await asyncio.sleep(_STEP_S)
+
+    async def _report(self, alloc, status="running", healthy=None):
+        update = Allocation(
+            id=alloc.id,
+            client_status=status,
+            deployment_status=healthy and AllocDeploymentStatus(healthy=True),
+            task_states=self._tasks(alloc) if status == "running" else None,
+        )
+        node = self.app.node.node
+        request = UpdateAllocsRequest(node_id=node.id, secret_id=node.secret_id, allocs=[update])
+        await self._call(nodes.UPDATE_ALLOCS, request)
+
     async def _advance(self, alloc):
-        node = self.app.node
         if alloc.client_status not in ("pending", "running"):
             return
         if alloc.desired_status != "run":
-            await node.report(alloc, status="complete")
+            await self._report(alloc, status="complete")
         elif alloc.id not in self._started_s:
             self._started_s[alloc.id] = self.now_s
             self._events[alloc.id] = [TaskEvent(type="Started", time=self._now_ns())]
             self.on_start(alloc)
-            await node.report(alloc, tasks=self._tasks(alloc))
+            await self._report(alloc)
             await self._register(alloc)
-        elif self._crashes(alloc):
+        elif alloc.id in self._restarting or self._crashes(alloc):
             now_ns = self._now_ns()
+            if alloc.id in self._restarting:
+                self._restarting.remove(alloc.id)
+                self._events[alloc.id].append(TaskEvent(type="Restart Signaled", time=now_ns))
+            else:
+                self.truth.crashes.append((self.now_s, config_of(alloc)["version"]))
             self._events[alloc.id] += [
                 TaskEvent(type="Terminated", time=now_ns, exit_code=1),
                 TaskEvent(type="Restarting", time=now_ns, restart_reason="Restart within policy"),
                 TaskEvent(type="Started", time=now_ns + 1),
             ]
-            await node.report(alloc, tasks=self._tasks(alloc))
+            await self._report(alloc)
         elif alloc.deployment_id and not is_healthy(alloc) and self._uptime_s(alloc) >= 1:
-            await node.report(alloc, healthy=True, tasks=self._tasks(alloc))
+            await self._report(alloc, healthy=True)
 
     def _uptime_s(self, alloc):
         return self.now_s - self._started_s[alloc.id]
@@ -177,10 +215,10 @@ class Site:
         ]
         node = self.app.node.node
         report = ServiceReport(node_id=node.id, secret_id=node.secret_id, services={alloc.id: rows})
-        await self._world.call(service_registrations.REPORT, report)
+        await self._call(service_registrations.REPORT, report)
 
     def _now_ns(self):
-        return self._world.leader.server.core.clock.now_ns()
+        return self._clock.now_ns()
 
     def _pick(self, instances):
         if not instances:
@@ -213,32 +251,26 @@ class Site:
         visit = Visit(alloc.id, config["version"], is_own_error=status != 200)
         has_other_error = (
             self.now_s < self.outage_until_s
-            or (self.has_form_outage and method == "POST")
+            or (self.now_s < self.form_outage_until_s and method == "POST")
             or self._random.random() < self.error_ratio
         )
         return 500 if status == 200 and has_other_error else status, visit
 
     def _own_status(self, alloc, config, method, path):
         kind = config["kind"]
-        if kind == "slow-start":
-            return 503 if self._uptime_s(alloc) < WARM_UP_S else 200
-        if kind in ("one-path", "one-path-4xx"):
-            return 200 if method != "POST" else 500 if kind == "one-path" else 403
-        if kind == "fails-later":
-            return 500 if self._uptime_s(alloc) > 60 else 200
-        if kind == "one-page":
-            return 404 if path == "/list" else 200
         if kind.startswith("needs-new-api"):
             api = self._pick(direct_instances(self._world.state, "default", "api"))
             is_affected = kind == "needs-new-api" or method == "POST"
             return 500 if is_affected and config_of(api)["version"] < config["version"] else 200
-        return {"5xx": 500, "4xx": 400, "hanging": NO_RESPONSE}.get(kind, 200)
+        return own_status(kind, self._uptime_s(alloc), method, path, self._random)
 
     def _visit(self, method, path):
         service_name, alloc = self._entry(path)
         self.unrouted += alloc is None
         status, visit = self._respond(alloc, method, path)
         self.visits += [visit] if visit else []
+        if visit and visit.is_own_error and (service_name or path == "/"):
+            self.truth.own_errors.append((self.now_s, visit.version))
         if not service_name:
             return
         request = LoggedRequest(
@@ -256,6 +288,7 @@ class Site:
         self._log.append(request)
 
     async def _probe(self, _, request):
+        await self._world.has_leader()
         statuses = {}
         for url in request.urls:
             path = "/" + url.partition("://")[2].partition("/")[2]
@@ -265,6 +298,7 @@ class Site:
         return UrlStatuses(statuses=statuses)
 
     async def _probe_instance(self, _, request):
+        await self._world.has_leader()
         live = (alloc for alloc in self.app.node.allocs() if alloc.client_status == "running")
         by_port = {
             port.value: alloc
@@ -296,8 +330,8 @@ class Site:
 
 
 @contextlib.asynccontextmanager
-async def site(seed=0, servers=1):
-    async with stack(servers) as app:
+async def site(seed=0, servers=1, **settings):
+    async with stack(servers, **settings) as app:
         await app.node.register(attributes={**app.node.node.attributes, HAPROXY_ATTRIBUTE: "3.0"})
         running = Site(app, seed)
         addresses = [server.address for server in app.world.servers]

@@ -134,6 +134,6 @@ async def app_in(world):
 
 
 @contextlib.asynccontextmanager
-async def stack(servers=1):
-    async with running(servers) as world:
+async def stack(servers=1, **settings):
+    async with running(servers, **settings) as world:
         yield await app_in(world)

@@ -9,6 +9,7 @@ import re
 import tarfile
 import tempfile
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -26,6 +27,7 @@ from nomadpy.runtime.clock import SystemClock
 
 MAX_NODES = 10
 MAX_LOG_BYTES = 64 << 20
+_RELEASES_PER_STACK = 3
 
 ONCE = {
     "agent-self.json": "/v1/agent/self",
@@ -63,7 +65,7 @@ class Target(NamedTuple):
 
 @command(
     "operator debug [options]",
-    "Collect object lists, metrics, logs, and stack traces from servers and clients into an archive for "
+    "Collect object lists, metrics, logs, stack traces and the evidence of releases into an archive for "
     "troubleshooting. The archive contains no variables or tokens, and the jobs and runs in events are redacted. "
     "Anything that could not be collected is listed in errors.txt.",
     flags=(
@@ -173,10 +175,31 @@ class Bundle:
             threading.Event().wait(min(interval_s, left_s))
         for reader in readers:
             reader.join()
+        self._capture_releases()
         if self.errors:
             (self._root / "errors.txt").write_text(
                 "".join(f"{message}\n" for message in self.errors)
             )
+
+    def _capture_releases(self) -> None:
+        """Save the evidence of each stack's newest releases, from which their verdicts can be replayed."""
+        stale = {"stale": "true"} if self._call.options.on("stale") else {}
+        try:
+            for row in self._client.get("/v1/namespaces", stale, doing="listing namespaces"):
+                query = {"namespace": row["Name"], **stale}
+                counts: Counter[str] = Counter()
+                for release in self._client.get("/v1/releases", query, doing="listing releases"):
+                    counts[release["Stack"]] += 1
+                    if counts[release["Stack"]] <= _RELEASES_PER_STACK:
+                        name = _file_name(
+                            f"{release['Stack']}-{release['Number']}-{release['ID'][:8]}"
+                        )
+                        paths = {f"{name}.json": f"/v1/release/{release['ID']}/evidence"}
+                        self._capture(
+                            self._root / "releases" / _file_name(row["Name"]), paths, query
+                        )
+        except CliError as error:
+            self.errors.append(f"/v1/releases: {error}")
 
     def _targets(self, members: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> list[Target]:
         options = self._call.options

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases import releases
 from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.jobspec.children import is_parent
 from nomadpy.jobspec.dependencies import BATCH_TYPES
@@ -25,7 +26,6 @@ from nomadpy.models.stacks.history import (
 )
 from nomadpy.models.stacks.release import (
     Fallback,
-    OverlappedRelease,
     ServiceRollout,
     StackRelease,
     StagedJob,
@@ -101,62 +101,32 @@ def numbered(
         changed=changed if follows_failure else None,
     )
     entry = history.releases[-1]
-    was_deployed = entry.status == DEPLOYED
+    good = _passed(history, state, release)
+    was_deployed = entry in good
     if not was_deployed:
         entry.status = SUBMITTED
     row = replace(
         row.updated(number=entry.number, history_time=entry.time_ns), was_deployed=was_deployed
     )
     if previous and previous.release.history_time == entry.time_ns and not changed:
-        # Running `up` again neither changes who made the release, nor ends its watch.
+        # Running `up` again changes neither who made the release, nor what it falls back to.
         row = row.updated(origin=previous.release.origin)
         if previous.release.phase != "done" or previous.release.rollback_to:
             return replace(row, fallback=previous.fallback)
     if was_deployed or release.rollback_to:
         return row
-    good = [entry for entry in history.releases if entry.status == DEPLOYED]
     return replace(row, fallback=_fallback(release, good[-1], jobs, state) if good else Fallback())
 
 
-def with_overlapped(
-    row: StoredRelease, history: ReleaseList, previous: StoredRelease | None, state: Snapshot
-) -> StoredRelease:
-    """Add the earlier releases that are still being watched, because a release ends its predecessor's own watch."""
-    release = row.release
-    if previous is None or release.rollback_to:
-        return row
-    earlier = previous.release
-    if earlier.history_time == release.history_time and row.was_deployed:
-        return replace(row, overlapped=previous.overlapped) if earlier.phase == "watch" else row
-    candidates = list(previous.overlapped or ())
-    if earlier.phase == "watch" and earlier.status == DEPLOYED:
-        candidates.append(
-            OverlappedRelease(
-                id=earlier.id,
-                number=earlier.number,
-                watch_until=earlier.watch_until,
-                jobs=tuple(previous.fallback.digests),
-                fallback=previous.fallback,
-            )
-        )
-    good = {entry.number: entry for entry in history.releases if entry.status == DEPLOYED}
-    jobs = {job.id: job for job in stack_jobs(state, release.namespace, release.stack)}
-    included = {step.job_id for step in release.services}
-    overlapped = []
-    # A revert past one release also undoes all later ones, so the first that cannot be undone ends the list.
-    for entry in reversed(candidates):
-        target = good.get(entry.fallback.number)
-        is_watched = entry.number in good and entry.watch_until > release.submit_time
-        if target is None or not is_watched or not included.issuperset(entry.jobs):
-            break
-        fallback = _fallback(release, target, jobs, state)
-        fallback = replace(
-            fallback,
-            obstacle=fallback.obstacle or entry.fallback.obstacle,
-            plain_volumes=entry.fallback.plain_volumes,
-        )
-        overlapped.append(replace(entry, fallback=fallback))
-    return replace(row, overlapped=tuple(reversed(overlapped))) if overlapped else row
+def _passed(history: ReleaseList, state: Snapshot, release: StackRelease) -> list[Release]:
+    """Return the releases that a revert may return to, oldest first."""
+    attempts = reversed(releases.of_stack(state, release.namespace, release.stack))
+    has_passed = {row.release.history_time: row.has_passed for row in attempts}
+    return [
+        entry
+        for entry in history.releases
+        if entry.status == DEPLOYED and has_passed.get(entry.time_ns, True)
+    ]
 
 
 def _step(job: Job, state: Snapshot, *, is_migration: bool) -> ServiceRollout:

@@ -41,8 +41,8 @@ from nomadpy.runtime.errors import (
 from nomadpy.runtime.printable import one_line
 from nomadpy.server.access.variables.endpoints import path_error
 from nomadpy.server.access.variables.stored_items import variable_reader
-from nomadpy.server.applications.releases.baseline import with_baseline
-from nomadpy.server.applications.releases.drafting import draft, numbered, with_overlapped
+from nomadpy.server.applications.releases.drafting import draft, numbered
+from nomadpy.server.applications.releases.observing.baseline import with_baseline
 from nomadpy.server.applications.releases.plain_volumes import with_plain_volumes
 from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor
@@ -160,8 +160,9 @@ class Releases:
         if state.log_format() >= STACKS_FORMAT or (may_access("read") and may_access("write")):
             editor = RecordEditor(self._services, namespace, request.stack)
             row = numbered(row, editor.history, previous, state)
-            row = with_overlapped(row, editor.history, previous, state)
-            row = await self._with_admitted_fallbacks(context, row, state)
+            row = replace(
+                row, fallback=await self._admitted(context, namespace, state, row.fallback)
+            )
             row = await with_plain_volumes(self._services, row, state)
             record = None if request.dry_run else editor.write()
         variables = variable_reader(state, self._services.keyring)
@@ -195,25 +196,10 @@ class Releases:
             await asyncio.sleep(0)
         return staged, warnings
 
-    async def _with_admitted_fallbacks(
-        self, context: CallContext, row: StoredRelease, state: Snapshot
-    ) -> StoredRelease:
-        """The leader reverts only what the submitter could have reverted."""
-        namespace = row.release.namespace
-        admitted = functools.partial(self._admitted, context, namespace, state)
-        overlapped = [
-            replace(entry, fallback=await admitted(entry.fallback))
-            for entry in row.overlapped or ()
-        ]
-        return replace(
-            row,
-            fallback=await admitted(row.fallback),
-            overlapped=tuple(overlapped) or msgspec.UNSET,
-        )
-
     async def _admitted(
         self, context: CallContext, namespace: str, state: Snapshot, fallback: Fallback
     ) -> Fallback:
+        """The leader reverts only what the submitter could have reverted."""
         obstacle = fallback.obstacle
         if not _may_revert(context, namespace):
             obstacle = "its token has neither submit-job nor revert-job"

@@ -26,7 +26,7 @@ def one_at_a_time(
     """
     by_job = {step.job_id: step for step in steps}
     for group in groups:
-        members = [job_id for job_id in group if _has_instances(state.job(namespace, job_id))]
+        members = [job_id for job_id in group if has_instances(state.job(namespace, job_id))]
         serving = {job_id for job_id in members if is_serving(state, namespace, job_id)}
         if 2 * len(serving) < len(members):
             continue
@@ -41,5 +41,6 @@ def one_at_a_time(
     return tuple(by_job.values())
 
 
-def _has_instances(job: Job | None) -> bool:
+def has_instances(job: Job | None) -> bool:
+    """Whether a job exists, and is neither stopped nor scaled to zero."""
     return job is not None and not job.stop and any(group.count for group in job.task_groups or ())

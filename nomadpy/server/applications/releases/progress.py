@@ -26,7 +26,7 @@ from nomadpy.models.stacks.verdict import (
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.dependencies import Dependencies
-from nomadpy.server.applications.releases.judging import Evidence
+from nomadpy.server.applications.releases.judging.verdicts import Judgment
 from nomadpy.server.workloads.deployments.progress import is_healthy
 from nomadpy.server.workloads.deployments.replaced_secrets import ReadVariable
 from nomadpy.state.engine.snapshot import Snapshot
@@ -42,7 +42,9 @@ class Observed(NamedTuple):
     now_ns: int
     health: Callable[[Job], JobHealth]
     read_variable: ReadVariable
-    evidence: Evidence = Evidence()
+    judgment: Judgment = Judgment()
+    is_reported: bool = False
+    """During verification, whether the nodes have reported every exit that they know about."""
 
 
 class Progress(NamedTuple):

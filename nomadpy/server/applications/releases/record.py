@@ -96,10 +96,6 @@ class RecordEditor:
             return
         if entry.status == SUBMITTED or (entry.status == DEPLOYED and row.blames_own_changes):
             entry.status = release.status
-        failed = {overlapped.number for overlapped in row.shares_failure_with}
-        for earlier in self.history.releases:
-            if earlier.number in failed:
-                earlier.status = release.status
         for step in release.services:
             if step.changed and step.index and step.job_id in entry.jobs:
                 entry.jobs[step.job_id] = JobRelease(step.job_modify_index, step.digest)

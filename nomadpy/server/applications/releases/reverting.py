@@ -91,6 +91,15 @@ def forecast_revert(
     return {job_id: _with_remedy(stay, jobs[job_id]) for job_id, stay in staying.items()}
 
 
+def version_for_control(
+    row: StoredRelease, job: Job, state: Snapshot, read_variable: ReadVariable
+) -> Job | None:
+    """Return a job's version in the last good release, if nothing would keep a revert from starting it."""
+    old = _version(state, job, row.fallback.digests.get(job.id, ""))
+    stay = _why_stay(job, old, state, read_variable, (), lambda _job, _old: True)
+    return None if stay or row.fallback.obstacle else old
+
+
 def guarded_volumes(row: StoredRelease) -> set[str]:
     """Return the volumes whose contents decide whether a job of a drafted release can go back."""
     jobs = [] if row.fallback.obstacle else _replacements(row)

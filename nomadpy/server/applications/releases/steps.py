@@ -1,7 +1,6 @@
 """Decide a release's next step. Pure.
 
 A release is rolled out, verified and then watched. A failure in any of those phases can start a revert, which happens once.
-If that returns to a release whose watch this one took over, the watch resumes, and can revert that release in turn.
 """
 
 from collections.abc import Sequence
@@ -9,21 +8,22 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.jobspec.migrations import migrations_of, without_instances
 from nomadpy.jobspec.releases import copies_of, with_current_counts
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.history import DEPLOYED, FAILED, SUPERSEDED
 from nomadpy.models.stacks.release import (
-    WATCH_S,
     ReleaseFailure,
     ServiceRollout,
     StagedJob,
     StoredRelease,
+    Verdict,
 )
 from nomadpy.models.stacks.verdict import RECOVERY_S, HealthWatch, describe_health, restarts_of
+from nomadpy.models.stacks.watch import DOUBT_S, watch_s_of
 from nomadpy.runtime.units import SECOND
-from nomadpy.server.applications.releases.disturbances import failed_proxy
-from nomadpy.server.applications.releases.judging import STARTING_S, Evidence
+from nomadpy.server.applications.releases.observing.disturbances import disturbance, failed_proxy
 from nomadpy.server.applications.releases.progress import (
     Observed,
     current_allocations,
@@ -33,12 +33,10 @@ from nomadpy.server.applications.releases.progress import (
     progress_of,
 )
 from nomadpy.server.applications.releases.reverting import plan_revert
-from nomadpy.server.applications.releases.roles import workers_among
 
-_OUTAGE_NOTE = (
-    "The previous release began to fail in the same way during the update, so the cause is probably outside the stack. "
-    "Errors will not revert this release."
-)
+_LATE_S = 300
+"""How long after its latest end a watch gives up. After a restore or a long outage, errors say nothing about the release."""
+_VERDICTS: dict[str, Verdict] = {DEPLOYED: "pass", FAILED: "fail", SUPERSEDED: "unknown"}
 
 
 class Step(NamedTuple):
@@ -51,23 +49,35 @@ class Step(NamedTuple):
 
 def next_step(row: StoredRelease, observed: Observed) -> Step:
     """Return the next step, which has the same release if there is nothing to do yet."""
-    release = row.release
+    release, judgment = row.release, observed.judgment
     replaced = [step.job_id for step in release.steps if is_replaced(observed.state, release, step)]
     if replaced:
         return _give_way(row, replaced)
-    # After a restore or a long outage, errors say nothing about the release.
-    if release.phase == "watch" and observed.now_ns > release.watch_until + STARTING_S * SECOND:
-        return Step(row.updated(phase="done"))
-    if release.phase != "revert" and observed.evidence.failure:
-        return fail(row, observed.evidence.failure, observed)
-    if (informed := _with_findings(row, observed.evidence)) != row:
+    if release.phase == "revert":
+        return _roll_out(row, observed)
+    if release.phase == "watch" and observed.now_ns > release.watch_until + _LATE_S * SECOND:
+        return _end_unknown(row, "the cluster could not watch it in time")
+    if (informed := _with_findings(row, observed)) != row:
         return Step(informed)
+    # The rollout ends a release whose trial has failed, because its deployment has to fail first.
+    if judgment.failure and all(trial.state != "failed" for trial in row.trials.values()):
+        job = observed.state.job(release.namespace, judgment.failure.job_id)
+        return fail(row, replace(judgment.failure, health=job and observed.health(job)), observed)
+    if release.phase == "rollout":
+        return _roll_out(row, observed)
     if release.phase == "verify":
         return _verify(row, observed)
-    if release.phase == "watch":
-        is_over = observed.now_ns >= release.watch_until and observed.evidence.is_conclusive
-        return Step(row.updated(phase="done") if is_over else row)
-    return _roll_out(row, observed)
+    if judgment.verdict == "unknown" and judgment.doubt:
+        return _end_unknown(row, judgment.doubt)
+    return Step(row.updated(phase="done") if judgment.verdict else row)
+
+
+def with_verdict(row: StoredRelease) -> StoredRelease:
+    """Give a release that has just reached its result the verdict that its status implies, unless it has another."""
+    release = row.release
+    if release.verdict or release.phase not in ("revert", "done"):
+        return row
+    return row.updated(verdict=_VERDICTS[release.status])
 
 
 def start_jobs(row: StoredRelease, observed: Observed) -> Step:
@@ -95,8 +105,6 @@ def start_jobs(row: StoredRelease, observed: Observed) -> Step:
 def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Step:
     """End a release, and begin to revert it if it is to blame."""
     release = row.release
-    if release.failure and release.phase == "watch":
-        return _fail_after_revert(row, release.failure, failure, observed)
     steps = (
         replace(step, state="failed") if step.job_id == failure.job_id else step
         for step in release.steps
@@ -106,9 +114,6 @@ def fail(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> Ste
         note = f"The return to release {release.reverts_to} failed too. {failure.reason}."
         return Step(row.updated(phase="done", notes=(*release.notes, note)))
     row = row.updated(phase="done", status=FAILED, failure=failure)
-    suspects = _suspects(row, failure, observed)
-    if suspects.isdisjoint(row.fallback.digests):
-        row = _with_shared_blame(row, suspects)
     is_own_change = failure.job_id in row.fallback.digests and not row.was_deployed
     if not (is_own_change or row.blames_own_changes):
         return Step(_with_kept_changes_noted(row, failure))
@@ -128,16 +133,6 @@ def _with_kept_changes_noted(row: StoredRelease, failure: ReleaseFailure) -> Sto
     return row.updated(notes=(*row.release.notes, note))
 
 
-def _fail_after_revert(
-    row: StoredRelease, first: ReleaseFailure, failure: ReleaseFailure, observed: Observed
-) -> Step:
-    """End a resumed watch. This release's changes are gone, so only an overlapped release can be to blame."""
-    reason = f"{first.reason}. After the return to release {row.fallback.number}: {failure.reason}"
-    row = row.updated(phase="done", failure=replace(failure, reason=reason))
-    blamed = _with_shared_blame(row, _suspects(row, failure, observed))
-    return Step(row) if blamed == row else _revert(blamed, observed)
-
-
 def _revert(row: StoredRelease, observed: Observed) -> Step:
     row = plan_revert(row, observed.state, observed.read_variable)
     if row.release.phase != "revert":
@@ -153,41 +148,21 @@ def _revert(row: StoredRelease, observed: Observed) -> Step:
     return Step(row, withdrawn=withdrawn)
 
 
-def _suspects(row: StoredRelease, failure: ReleaseFailure, observed: Observed) -> set[str]:
-    """Return the jobs whose changes could have caused a failure."""
-    if failure.job_id:
-        return {failure.job_id}
-    if failure.cause != "requests":
-        return set()
-    jobs = [job for job, _ in _jobs(row, row.release.services, observed)]
-    migrations = {step.job_id for step in row.release.services if step.is_migration}
-    return {job.id for job in jobs} - workers_among(jobs) - migrations
-
-
-def _with_shared_blame(row: StoredRelease, suspects: set[str]) -> StoredRelease:
-    """Fall back past the overlapped release that last changed one of the suspects."""
-    release = row.release
-    for entry in reversed(row.overlapped or ()):
-        if entry in row.shares_failure_with:
-            continue
-        if changed := ", ".join(sorted(suspects.intersection(entry.jobs))):
-            note = f"Release {entry.number}, which changed {changed}, was still being watched, so it has failed too."
-            return replace(row.updated(notes=(*release.notes, note)), fallback=entry.fallback)
-    return row
-
-
-def _with_findings(row: StoredRelease, evidence: Evidence) -> StoredRelease:
+def _with_findings(row: StoredRelease, observed: Observed) -> StoredRelease:
     """Record the trials' progress, and what the person who deploys should know."""
-    notes = [*row.release.notes, *evidence.notes]
-    if evidence.is_outage:
-        notes.append(_OUTAGE_NOTE)
-        baseline = replace(row.baseline, traffic={}, served_urls=(), steady_jobs=())
-        row = replace(row.updated(checked_urls=()), baseline=baseline)
-    if evidence.slowness and not row.slowness and row.release.status == DEPLOYED:
-        notes.append(f"It is slower than the previous release: {evidence.slowness}.")
-        row = replace(row, slowness=evidence.slowness)
+    judgment = observed.judgment
+    notes = [*row.release.notes, *judgment.notes]
+    if judgment.slowness:
+        notes.append(f"It is slower than the previous release: {judgment.slowness}.")
     row = row.updated(notes=tuple(dict.fromkeys(notes)))
-    return replace(row, trials={**row.trials, **evidence.trials})
+    failed = {job_id: trial for job_id, trial in row.trials.items() if trial.state == "failed"}
+    trials = {**row.trials, **judgment.trials, **failed}
+    return replace(row, trials=trials, slowness=judgment.slowness or "")
+
+
+def _end_unknown(row: StoredRelease, reason: str) -> Step:
+    note = f"It stays, but it has not passed, because {reason}."
+    return Step(row.updated(phase="done", verdict="unknown", notes=(*row.release.notes, note)))
 
 
 def _give_way(row: StoredRelease, job_ids: list[str]) -> Step:
@@ -197,7 +172,8 @@ def _give_way(row: StoredRelease, job_ids: list[str]) -> Step:
     if release.phase in ("watch", "revert"):
         activity = "watching" if release.phase == "watch" else "reverting"
         note = f"{text}, so the cluster stopped {activity} this release."
-        return Step(row.updated(phase="done", notes=(*release.notes, note)))
+        verdict = release.verdict or ("fail" if release.failure else "unknown")
+        return Step(row.updated(phase="done", verdict=verdict, notes=(*release.notes, note)))
     failure = ReleaseFailure(cause="replaced", reason=f"{text} during this deployment")
     return Step(row.updated(phase="done", status=SUPERSEDED, failure=failure))
 
@@ -277,13 +253,7 @@ def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:
     if release.phase == "revert":
         names = ", ".join(step.job_id for step in release.reverts if not step.skipped)
         result = [f"The cluster returned {names} to release {release.reverts_to}."] if names else []
-        # A revert past an overlapped release can be the second one, and must be listed after the first.
-        notes = [*release.notes, *result] if row.shares_failure_with else [*result, *release.notes]
-        if not _resumes_watch(row, observed.now_ns):
-            return Step(row.updated(phase="done", notes=tuple(notes)))
-        notes.append(f"The watch of release {release.reverts_to} resumed after that revert.")
-        until_ns = observed.now_ns + WATCH_S * SECOND
-        return Step(row.updated(phase="watch", notes=tuple(notes), watch_until=until_ns))
+        return Step(row.updated(phase="done", notes=(*result, *release.notes)))
     restarts = {
         alloc.id: restarts_of(alloc)
         for step in release.services
@@ -293,24 +263,12 @@ def _finish_rollout(row: StoredRelease, observed: Observed) -> Step:
     return Step(replace(row.updated(phase="verify"), restarts=restarts))
 
 
-def _resumes_watch(row: StoredRelease, now_ns: int) -> bool:
-    """Whether a revert has restored all of a release that has yet to pass its watch, or that may share the failure."""
-    release = row.release
-    reverted = {step.job_id for step in release.reverts}
-    updated = {step.job_id for step in release.services if step.changed and step.index}
-    fails_requests = release.failure is not None and release.failure.cause == "requests"
-    is_unproven = any(
-        entry.number == release.reverts_to and (fails_requests or entry.watch_until > now_ns)
-        for entry in row.overlapped or ()
-    )
-    return is_unproven and updated <= reverted and row.has_evidence_to_watch
-
-
 def _verify(row: StoredRelease, observed: Observed) -> Step:
     """Wait until all jobs are healthy together. A rollout says nothing about an unchanged job, or about later crashes."""
     release = row.release
     elapsed_s = (observed.now_ns - release.modify_time) / SECOND
-    is_verified = observed.evidence.is_conclusive
+    judgment = observed.judgment
+    is_verified = observed.is_reported and bool(judgment.verdict or not judgment.doubt)
     for job, step in _jobs(row, release.services, observed):
         # A periodic job has no evaluation, and its health is that of an earlier version's run.
         if not step.eval_id:
@@ -323,11 +281,11 @@ def _verify(row: StoredRelease, observed: Observed) -> Step:
         restarts = {alloc.id: row.restarts.get(alloc.id, 0) for alloc in allocs}
         health = observed.health(job)
         verdict = HealthWatch(step.index, restarts).observe(health, allocs, elapsed_s)
-        if verdict == "fails" and not observed.evidence.disturbance:
-            return fail(row, _failure_of(job, describe_health(job.id, health), observed), observed)
         if verdict == "fails":
-            reason = f"{describe_health(job.id, health)}, while {observed.evidence.disturbance}"
-            failure = _failure_of(job, reason, observed)
+            reason = describe_health(job.id, health)
+            if not (trouble := disturbance(row, observed.state, observed.now_ns)):
+                return fail(row, _failure_of(job, reason, observed), observed)
+            failure = _failure_of(job, f"{reason}, while {trouble}", observed)
             return Step(row.updated(phase="done", status=FAILED, failure=failure))
         # Its tasks are healthy, but they can neither find other services nor be reached by them.
         proxy_problem = failed_proxy(observed.state, job)
@@ -336,19 +294,12 @@ def _verify(row: StoredRelease, observed: Observed) -> Step:
             failure = ReleaseFailure(cause="service", reason=reason)
             return Step(row.updated(phase="done", status=FAILED, failure=failure))
         is_verified = is_verified and verdict != "wait" and not proxy_problem
-    if (
-        observed.evidence.disturbance
-        and not observed.evidence.is_conclusive
-        and elapsed_s > RECOVERY_S
-    ):
-        reason = f"The stack's URLs returned server errors while {observed.evidence.disturbance}"
-        failure = ReleaseFailure(cause="service", reason=reason)
-        return Step(row.updated(phase="done", status=FAILED, failure=failure))
     if not is_verified:
         return Step(row)
     if not row.has_evidence_to_watch:
         return Step(row.updated(phase="done", status=DEPLOYED))
-    until_ns = release.watch_until or observed.now_ns + WATCH_S * SECOND
+    watch_s = watch_s_of(stack_jobs(observed.state, release.namespace, release.stack))
+    until_ns = observed.now_ns + (watch_s + DOUBT_S) * SECOND
     return Step(row.updated(phase="watch", status=DEPLOYED, watch_until=until_ns))
 
 

@@ -27,6 +27,9 @@ ROUTES: dict[str, Any] = {
     "GET /v1/agent/pprof/goroutine": (200, "process 7"),
     "GET /v1/agent/host": (403, "Permission denied"),
     "GET /v1/jobs": [],
+    "GET /v1/namespaces": [{"Name": "default"}],
+    "GET /v1/releases": [{"ID": "r1", "Stack": "shop", "Number": 4}],
+    "GET /v1/release/r1/evidence": {"Observations": []},
     "GET /v1/event/stream": (200, '{"Index": 7}\n'),
     "GET /v1/agent/monitor": (200, json.dumps({"Data": base64.b64encode(b"a line").decode()})),
 }
@@ -54,6 +57,7 @@ def test_the_archive_has_responses_and_lists_failed_requests(
     assert (root / "client" / NODE / "monitor.log").read_text() == "a line"
     assert (root / "interval" / "0000" / "jobs.json").read_text() == "[]"
     assert (root / "cluster" / "events.ndjson").read_text() == '{"Index": 7}\n'
+    assert "Observations" in (root / "releases" / "default" / "shop-4-r1.json").read_text()
     errors = (root / "errors.txt").read_text()
     assert (
         "/v1/agent/host {'server_id': 's1.global', 'stale': 'true'}: 403 Permission denied"

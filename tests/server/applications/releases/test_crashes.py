@@ -15,7 +15,7 @@ async def end_repeatedly(app, times, before="Started", **fields):
     [alloc] = app.node.wanted()
     events = []
     for restarts in range(1, times + 1):
-        await asyncio.sleep(10)
+        await asyncio.sleep(5)
         now_ns = app.world.leader.server.core.clock.now_ns()
         events += [TaskEvent(type=before), TaskEvent(type="Terminated", time=now_ns, **fields)]
         state = TaskState(state="running", restarts=restarts, events=events[-4:])
@@ -23,7 +23,7 @@ async def end_repeatedly(app, times, before="Started", **fields):
 
 
 async def final_status(app):
-    await asyncio.sleep(150)
+    await asyncio.sleep(70)
     await app.world.sync_until([app], lambda: app.release.phase == "done")
     await app.obey()
     return (await app.history())[-1], app.running()

@@ -1,15 +1,11 @@
 """What counts as an outage of a service that a release does not change."""
 
 import asyncio
-import contextlib
 
 import pytest
 from msgspec.structs import replace
 
-from nomadpy.feature_state.releases.releases import newest
-from nomadpy.models import gotime
-from nomadpy.models.allocations.allocation import TaskState, alloc_index
-from nomadpy.models.calls import JobScale, NodeDrainWrite
+from nomadpy.models.calls import NodeDrainWrite
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.nodes.dependencies import (
     FAILING,
@@ -20,72 +16,25 @@ from nomadpy.models.nodes.dependencies import (
     attribute_of,
 )
 from nomadpy.models.nodes.node import DrainSpec
-from nomadpy.rpc.methods import jobs, nodes
-from nomadpy.server.applications.releases.disturbances import stopped_service
+from nomadpy.rpc.methods import nodes
 from tests.support.server.network_world import PLUGINS
 from tests.support.server.release_site import application, site
 from tests.support.server.release_world import App, service, stack, web
 
-DOWN = '"db", which the release did not change, was down'
 
-
-@contextlib.asynccontextmanager
-async def release_beside_two_instances():
-    db = service("db", 1)
-    db["TaskGroups"][0]["Count"] = 2
-    async with stack() as app:
-        await app.up(db, web(1))
-        await app.submit(db, web(2))
-        await asyncio.sleep(1)
-        yield app
-
-
-def now_ns(app):
-    return app.world.leader.server.core.clock.now_ns()
-
-
-def outage(app):
-    return stopped_service(newest(app.world.state, "default", "app"), app.world.state, now_ns(app))
-
-
-async def scale(app, count):
-    await app.world.call(jobs.SCALE, JobScale(job_id="db", group="group", count=count))
-
-
-async def report(app, index, status):
-    """Report that an instance has just started or failed."""
-    await app.world.settled()
-    (alloc,) = (a for a in app.node.wanted() if (a.job_id, alloc_index(a)) == ("db", index))
-    state = "running" if status == "running" else "dead"
-    task = TaskState(state=state, started_at=gotime.from_ns(now_ns(app)))
-    await app.node.report(alloc, status=status, tasks={"task": task})
-
-
-async def test_scaling_up_is_not_an_outage():
-    async with release_beside_two_instances() as app:
-        await scale(app, 4)
-        assert outage(app) == ""
-        await report(app, 2, "running")
-        assert outage(app) == ""
-
-
-@pytest.mark.parametrize(("count", "expected"), [(1, ""), (0, DOWN)])
-async def test_scaling_down_is_an_outage_only_if_no_instance_is_left(count, expected):
-    async with release_beside_two_instances() as app:
-        await scale(app, count)
-        await app.world.settled()
-        assert outage(app) == expected
-
-
-@pytest.mark.parametrize("status", ["failed", "running"])
-async def test_added_instances_do_not_hide_that_an_earlier_one_failed_or_restarted(status):
-    async with release_beside_two_instances() as app:
-        await scale(app, 3)
-        await report(app, 2, "running")
-        await asyncio.sleep(31)
-        assert outage(app) == ""
-        await report(app, 1, status)
-        assert outage(app) == DOWN
+@pytest.mark.parametrize(("db_restarts", "verdict"), [(False, "fail"), (True, "unknown")])
+async def test_crashes_are_excused_while_an_unchanged_service_keeps_restarting(
+    db_restarts, verdict
+):
+    async with site() as running:
+        running.has_visitors = False
+        await running.up(service("db", 1), application(1, "good", "one-replica", 1)[1])
+        await running.up(service("db", 1), application(2, "crashing-worker", "one-replica", 1)[1])
+        while not running.app.release.verdict:
+            if db_restarts:
+                running.restart_all("db")
+            await asyncio.sleep(20)
+        assert running.app.release.verdict == verdict
 
 
 @pytest.mark.parametrize(
@@ -145,7 +94,7 @@ async def break_dependency(app):
     await app.node.register(attributes=attributes | attribute_of([failure]))
 
 
-@pytest.mark.parametrize("kind", ["fails-later", "crashing-worker"])
+@pytest.mark.parametrize("kind", ["fails-soon", "crashing-worker"])
 async def test_a_dependency_that_was_already_failing_excuses_nothing(kind):
     async with site() as running:
         await running.up(*application(1, "good", "one-replica", 1))
@@ -167,8 +116,8 @@ async def test_a_dependency_that_the_old_instances_work_without_excuses_nothing(
 async def test_a_release_that_could_not_be_judged_says_so():
     async with site() as running:
         await running.up(*application(1, "good", "one-replica", 1))
-        await running.up(*application(2, "fails-later", "one-replica", 1))
+        await running.up(*application(2, "fails-soon", "one-replica", 1))
         await break_dependency(running.app)
         release = await running.wait()
-        assert release.status == "deployed"
-        assert "were not judged while it is down on node" in release.notes[-1]
+        assert (release.status, release.verdict) == ("deployed", "unknown")
+        assert "while it is down on node" in release.notes[-1]

@@ -1,13 +1,16 @@
-"""Real traffic fails a release only if it clearly fails more than before."""
+"""Requests are a symptom only if they clearly fail more than before."""
 
 import random
-from collections import Counter
 
 import pytest
 
-from nomadpy.models.network.requests import ClientRequests, PathRequests, ServiceRequests
+from nomadpy.models.network.requests import LoggedRequest
 from nomadpy.models.stacks.calls import NO_RESPONSE
-from nomadpy.server.applications.releases.judging import TrafficJudge, UrlJudge, traffic_baseline
+from nomadpy.models.stacks.observations import Observation
+from nomadpy.models.stacks.release import Baseline
+from nomadpy.server.applications.releases.judging.symptoms import Symptoms
+from nomadpy.server.applications.releases.observing.baseline import traffic_baseline
+from nomadpy.server.applications.releases.observing.tallies import tallies_of
 
 
 def visitors(ratio, *, rate=10, clients=50, path="/", during=range(1000)):
@@ -22,53 +25,30 @@ def visitors(ratio, *, rate=10, clients=50, path="/", during=range(1000)):
     return second
 
 
-class Log:
-    def __init__(self):
-        self.requests, self.errors = Counter(), Counter()
-
-    def add(self, sources, now, chance):
-        for client, path, failed in (
-            request for source in sources for request in source(now, chance)
-        ):
-            self.requests.update(["", client, path])
-            self.errors.update(["", client, path] if failed else [])
-
-    def figures(self):
-        def counts(key):
-            return {"requests": self.requests[key], "errors": self.errors[key]}
-
-        paths = [
-            PathRequests(method="GET", host="h", path=key, **counts(key))
-            for key in self.requests
-            if key[:1] == "/"
-        ]
-        clients = [
-            ClientRequests(key=key, failed_paths=1, **counts(key))
-            for key, _ in self.errors.most_common()
-            if "-" in key
-        ]
-        failing = [path for path in paths if path.errors]
-        return ServiceRequests(
+def logged(sources, now, chance):
+    return [
+        LoggedRequest(
+            time=now,
+            namespace="",
             service="web",
-            busiest_paths=paths,
-            failing_paths=failing,
-            failing_clients=clients[:5],
-            **counts(""),
+            client=client,
+            path=path,
+            status=500 if failed else 200,
         )
+        for source in sources
+        for client, path, failed in source(now, chance)
+    ]
 
 
 def seconds_until_failure(before, after, seed):
     chance = random.Random(seed)
-    minutes, seconds, log = Log(), Log(), Log()
-    for now in range(100):
-        minutes.add(before, now, chance)
-        seconds.add(before if now >= 80 else (), now, chance)
-    judge = TrafficJudge(traffic_baseline(minutes.figures(), seconds.figures()), 0)
+    earlier = [request for now in range(100) for request in logged(before, now, chance)]
+    symptoms = Symptoms(Baseline(traffic={"web": traffic_baseline(earlier)}))
     for now in range(180):
-        log.add(after, now, chance)
-        judge.observe(log.figures(), now + 1)
-        if judge.failure:
-            return now + 1
+        tallies = tallies_of(logged(after, now, chance), {"": "web"}, (), lambda *_: True)
+        symptom = symptoms.add(Observation(time=0, stage="watch", tallies=tallies), now)
+        if symptom and symptom.is_lasting:
+            return now
     return None
 
 
@@ -118,19 +98,10 @@ def test_a_release_fails_if_it_breaks(name):
     assert max(seconds_until_failure(before, after, seed) for seed in range(5)) <= limit_s
 
 
-@pytest.mark.parametrize(
-    ("last", "failure"),
-    [
-        ([NO_RESPONSE], "http://a/ worked before, but did not respond for 60s"),
-        ([200], ""),
-        ([], ""),
-    ],
-)
-def test_a_url_that_stops_responding_has_a_minute_to_recover(last, failure):
-    judge = UrlJudge("http://a/")
-    for now_s in range(60):
-        judge.observe([NO_RESPONSE], now_s)
-    assert judge.is_in_doubt
-    assert not judge.failure
-    judge.observe(last, 60)
-    assert judge.failure == failure
+@pytest.mark.parametrize(("status", "lasts_s"), [(500, 6), (NO_RESPONSE, 60)])
+def test_a_url_gets_longer_to_recover_if_its_service_may_be_starting(status, lasts_s):
+    symptoms = Symptoms(Baseline())
+    failing = Observation(time=0, stage="watch", failing_urls={"http://a/": status})
+    seen = [symptoms.add(failing, now_s) for now_s in range(lasts_s + 1)]
+    assert [symptom.is_lasting for symptom in seen] == [False] * lasts_s + [True]
+    assert symptoms.add(Observation(time=0, stage="watch"), lasts_s + 1) is None

@@ -288,7 +288,7 @@ async def test_releases_are_private_to_their_namespace_and_do_not_accumulate():
 
 @contextlib.asynccontextmanager
 async def routed(monkeypatch):
-    """A deployed stack with one URL, whose status depends on the version of web."""
+    """A deployed stack with one URL, whose status depends on the version of web. Its versions cannot overlap."""
     async with stack() as app:
         app.status = {}
 
@@ -298,7 +298,7 @@ async def routed(monkeypatch):
 
         monkeypatch.setattr(NodeQueries, "_urls_by_service", lambda *_: [["https://site/"]])
         monkeypatch.setattr(NodeQueries, "statuses", statuses)
-        await app.up(web(1), service("db", 1))
+        await app.up(web(1, volume="a"), service("db", 1))
         yield app
 
 
@@ -314,43 +314,34 @@ async def watched(app):
 async def test_a_url_fails_a_release_only_if_it_worked_before(monkeypatch, before, result):
     async with routed(monkeypatch) as site:
         site.status = {1: before, 2: 500}
-        assert (await site.up(web(2))).status == result[0]
+        assert (await site.up(web(2, volume="a"))).status == result[0]
         assert await watched(site) == result
 
 
 async def test_the_watch_outlasts_an_unchanged_up_and_goes_back_only_once(monkeypatch):
     async with routed(monkeypatch) as site:
-        await site.up(web(2))
+        await site.up(web(2, volume="a"))
         assert await watched(site) == ("deployed", 2)
         for version in (3, 3):
-            assert (await site.up(web(version))).status == "deployed"
+            assert (await site.up(web(version, volume="a"))).status == "deployed"
         site.status = {2: 500, 3: 500}
         assert await watched(site) == ("failed", 2)
         assert await site.history() == ["deployed", "deployed", "failed"]
         assert not site.world.state.job_version("default", "web", 2).stable
 
 
-async def test_a_revert_to_a_release_that_was_still_watched_goes_back_further(monkeypatch):
-    async with routed(monkeypatch) as site:
-        for version in (2, 3, 3):
-            await site.up(web(version))
-        site.status = {2: 500, 3: 500}
-        assert await watched(site) == ("failed", 1)
-        assert await site.history() == ["deployed", "failed", "failed"]
-
-
 async def test_repeating_a_failed_release_that_stayed_does_not_make_it_good(monkeypatch):
     async with routed(monkeypatch) as site:
         site.status = {2: 500}
         for _ in range(2):
-            release = await site.up(service("web", 2, ProgressDeadline=600 * SECOND))
+            release = await site.up(service("web", 2, volume="a", ProgressDeadline=600 * SECOND))
             assert "returned status 500" in release.failure.reason
 
 
 @pytest.mark.parametrize("trouble", ["lost host", "stopped database", "slow start"])
 async def test_errors_with_another_cause_do_not_revert_a_release(monkeypatch, trouble):
     async with routed(monkeypatch) as site:
-        await site.up(web(2))
+        await site.up(web(2, volume="a"))
         site.status = dict.fromkeys((2, None), 502 if trouble == "slow start" else 500)
         if trouble == "lost host":
             await site.node.heartbeat("down")
@@ -365,7 +356,7 @@ async def test_errors_with_another_cause_do_not_revert_a_release(monkeypatch, tr
 async def test_a_worker_that_cannot_start_does_not_keep_a_broken_site_in_place(monkeypatch):
     async with routed(monkeypatch) as site:
         site.status = {2: 500}
-        await site.up(web(2), service("worker", 2) | {"Datacenters": ["nowhere"]})
+        await site.up(web(2, volume="a"), service("worker", 2) | {"Datacenters": ["nowhere"]})
         assert site.running() == [("db", 1), ("web", 1)]
 
 
@@ -387,8 +378,8 @@ async def test_a_new_leader_finishes_a_revert_and_keeps_the_scaled_count():
 async def test_a_maintenance_page_can_be_deployed_on_request(monkeypatch):
     async with routed(monkeypatch) as site:
         site.status = {2: 503}
-        assert (await site.up(web(2))).status == "failed"
-        await site.up(web(2), ignore_requests=True)
+        assert (await site.up(web(2, volume="a"))).status == "failed"
+        await site.up(web(2, volume="a"), ignore_requests=True)
         assert await watched(site) == ("deployed", 2)
 
 

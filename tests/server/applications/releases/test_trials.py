@@ -134,19 +134,18 @@ async def test_an_outage_that_begins_during_the_comparison_blames_nobody(replica
         await serving(running, web(1, replicas=replicas))
         await running.app.submit(web(2, replicas=replicas))
         await running.app.world.until(lambda: trial_state(running) == "comparing")
-        running.outage_until_s = running.now_s + 600
+        running.outage_until_s = running.now_s + 35
         release = await running.wait()
-        assert release.status == "deployed"
-        assert "probably outside the stack" in release.notes[0]
+        assert (release.status, release.verdict) == ("deployed", "pass")
 
 
-async def test_a_release_that_is_never_seen_working_is_not_deployed():
+async def test_a_new_instance_waits_for_an_outage_to_end_before_it_is_judged():
     async with site() as running:
         await serving(running, web(1))
-        running.on_start = lambda _: setattr(running, "outage_until_s", running.now_s + 600)
-        release = await running.up(web(2))
-        assert "the old ones fail too" in release.failure.reason
-        assert running.running() == {"web": [1]}
+        await running.app.submit(web(2, "4xx"))
+        running.outage_until_s = running.now_s + 40
+        assert (await running.wait()).verdict == "fail"
+        assert not served_by(running, 2)
 
 
 async def test_a_fix_is_deployed_while_the_old_release_fails():
@@ -186,8 +185,7 @@ async def test_clear_slowness_is_reported_with_the_release():
         await serving(running, web(1, replicas=2))
         release = await running.up(web(2, "slow", replicas=2), until="done")
         assert release.status == "deployed"
-        assert "360 ms on a new instance" in release.notes[0]
-        assert "takes 360 ms, up from 20 ms" in release.notes[1]
+        assert "takes 360 ms, up from 20 ms" in release.notes[0]
 
 
 @pytest.mark.parametrize(("has_visitors", "extra_s"), [(False, 1), (True, 15)])

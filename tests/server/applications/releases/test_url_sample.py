@@ -10,7 +10,7 @@ from tests.support.server.routed_jobs import register_instances
 
 
 def site(name, version, hosts=1):
-    spec = service(name, version, **OVERLAPS)
+    spec = service(name, version, volume="a" if name == "shop" else "", **OVERLAPS)
     host_names = [f"{name}-{number}.example.test" for number in range(hosts)]
     spec["TaskGroups"][0] |= {
         "Networks": [{"DynamicPorts": [{"Label": "main"}]}],

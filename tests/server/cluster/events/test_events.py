@@ -60,6 +60,7 @@ from nomadpy.feature_state.recommendations import (
 from nomadpy.feature_state.regions import RegionServersSet, Replicate
 from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.feature_state.releases.commands import (
+    ReleaseObserve,
     ReleasesDelete,
     ReleaseStage,
     ReleaseUnstage,
@@ -364,6 +365,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.RunStart), "JobRegistered: Job/etl/dispatch-1 Evaluation/e9"),
     (sample_command(ReleaseWrite), "JobRegistered: Job/shop-web"),
     (sample_command(ReleasesDelete), ""),
+    (sample_command(ReleaseObserve), ""),
     (sample_command(ReleaseStage), ""),
     (sample_command(ReleaseUnstage), ""),
     (sample_command(StackMigrate), ""),

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from nomadpy.feature_state.alerts import ALERT_SILENCES
 from nomadpy.feature_state.service_faults import SERVICE_FAULTS
 from nomadpy.models import gotime
-from nomadpy.models.allocations.allocation import Allocation, alloc_index
+from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.cluster.alerts import FAULT
 from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.jobs.job import Job
@@ -13,12 +13,13 @@ from nomadpy.models.nodes.dependencies import PROXY_PORTS, current_failures
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.stacks.release import StoredRelease
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.ordering import has_instances
 from nomadpy.server.applications.releases.progress import current_allocations
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import select, values
 
-RECOVERY_NS = 30 * SECOND
-"""How long an application gets to recover once a disturbance has ended."""
+_RECENT_NS = 10 * SECOND
+"""How long a lost instance or a fault still counts, so that no observation misses it."""
 
 
 def disturbance(
@@ -34,20 +35,22 @@ def disturbance(
     return next(troubles, "")
 
 
-def stopped_service(row: StoredRelease, state: Snapshot, now_ns: int) -> str:
-    """Like `disturbance`, for a service that is down although the release has not changed it, or that was scaled to zero."""
+def stopped_service(row: StoredRelease, state: Snapshot, since_ns: int) -> str:
+    """Like `disturbance`, for an unchanged service that is down or has restarted since then, or a service that was scaled to zero."""
     release = row.release
     for job_id in row.baseline.bystanders:
         job = state.job(release.namespace, job_id)
-        since_ns = max(now_ns - RECOVERY_NS, release.submit_time)
-        if job is None or not _has_stayed_up(state, job, release.create_index, since_ns):
+        allocs = current_allocations(state, job) if job else []
+        tasks = (task for alloc in allocs for task in (alloc.task_states or {}).values())
+        is_up = bool(allocs) and all(alloc.client_status == "running" for alloc in allocs)
+        if not is_up or any(
+            task.state == "pending" or gotime.to_ns(task.started_at) > since_ns for task in tasks
+        ):
             return f'"{job_id}", which the release did not change, was down'
     for step in release.services:
         job = state.job(release.namespace, step.job_id)
-        if job is None or step.is_migration:
-            continue
-        is_scaled = job.job_modify_index != step.job_modify_index
-        if is_scaled and not any(group.count for group in job.task_groups or ()):
+        is_scaled = job is not None and job.job_modify_index != step.job_modify_index
+        if job and is_scaled and not (step.is_migration or has_instances(job)):
             return f'"{job.id}" was scaled to zero'
     return ""
 
@@ -70,7 +73,7 @@ def failed_proxy(state: Snapshot, job: Job) -> str:
 def _has_fault(state: Snapshot, namespace: str, job_ids: set[str], now_ns: int) -> bool:
     for row in select(state.rows(SERVICE_FAULTS), "namespace", namespace):
         fault = row.status
-        is_recent = not fault.ended or fault.end_time > now_ns - RECOVERY_NS
+        is_recent = not fault.ended or fault.end_time > now_ns - _RECENT_NS
         if is_recent and fault.injected_jobs.intersection(job_ids):
             return True
     subjects = {f"job/{job_id}" for job_id in job_ids}
@@ -92,7 +95,7 @@ def _host_trouble(
         if (node := state.node(alloc.node_id)) is None:
             continue
         is_live = alloc.client_status in ("pending", "running")
-        is_recent = alloc.modify_time > now_ns - RECOVERY_NS
+        is_recent = alloc.modify_time > now_ns - _RECENT_NS
         is_unreplaced = alloc.modify_time > row.release.submit_time and not alloc.next_allocation
         is_lost = alloc.client_status in ("lost", "unknown") and (is_recent or is_unreplaced)
         for failure in current_failures(node) if is_live or is_lost else ():
@@ -105,28 +108,3 @@ def _host_trouble(
         is_drained = alloc.desired_transition is not None and alloc.desired_transition.migrate
         if is_drained and (is_recent or is_unreplaced):
             yield f'instances were moving away from node "{node.name}"'
-
-
-def _has_stayed_up(state: Snapshot, job: Job, release_index: int, since_ns: int) -> bool:
-    """Whether a job's instances have run since `since_ns`, apart from those that scaling has added during the release."""
-    counts = _counts_at(state, job, release_index)
-    running = [
-        alloc
-        for alloc in current_allocations(state, job)
-        if alloc.client_status == "running"
-        if alloc.create_index < release_index
-        or alloc_index(alloc) < counts.get(alloc.task_group, 0)
-    ]
-    tasks = [task for alloc in running for task in (alloc.task_states or {}).values()]
-    wanted = sum(min(group.count, counts.get(group.name, 0)) for group in job.task_groups or ())
-    return len(running) >= max(wanted, 1) and not any(
-        task.state == "pending" or gotime.to_ns(task.started_at) > since_ns for task in tasks
-    )
-
-
-def _counts_at(state: Snapshot, job: Job, index: int) -> dict[str, int]:
-    """Return each group's count at a log index, or in the oldest version that is still kept."""
-    versions = sorted(state.job_versions(job.namespace, job.id), key=lambda kept: kept.version)
-    earlier = [version for version in versions if version.job_modify_index < index]
-    then = earlier[-1] if earlier else next(iter(versions), job)
-    return {group.name: group.count for group in then.task_groups or ()}

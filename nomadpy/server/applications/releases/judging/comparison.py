@@ -1,0 +1,93 @@
+"""Compare the real requests that a service's new and old instances serve at the same time.
+
+Both get the same mix of requests, so background errors, scanners and an outside outage affect them alike.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from nomadpy.models.stacks.observations import Tally
+
+_PATIENCE_S = ((0.002, 45), (0.05, 13))
+"""How long a comparison continues while the new instances' errors are at most this likely to be chance."""
+_CERTAIN = 1e-4
+"""The chance below which they are worse. It is this low because each path is tested every second."""
+_MIN_ERRORS = 3
+_MIN_SPAN_S = 3
+"""Errors must go on for this long, because an instance's first requests may fail while it connects to its database."""
+_RATIO_MARGIN = 0.05
+
+
+@dataclass(slots=True)
+class _Side:
+    requests: int = 0
+    errors: int = 0
+    visitors: set[str] = field(default_factory=set)
+    is_comparable: bool = False
+    error_times_s: list[float] = field(default_factory=list)
+
+
+class Comparison:
+    """The requests of one job, by path and all together."""
+
+    def __init__(self, job_id: str) -> None:
+        self._job_id = job_id
+        self._paths: dict[str, tuple[_Side, _Side]] = defaultdict(lambda: (_Side(), _Side()))
+        self.new, self.old = _Side(), _Side()
+
+    def add(self, tallies: Iterable[Tally], now_s: float) -> None:
+        """Count those of the tallies that belong to this job."""
+        for tally in (tally for tally in tallies if tally.job_id == self._job_id):
+            for new, old in (self._paths[tally.path], (self.new, self.old)):
+                side = old if tally.is_old else new
+                side.requests += tally.requests
+                if tally.errors:
+                    side.errors += tally.failed
+                    side.visitors.update(tally.errors)
+                    side.is_comparable |= tally.is_comparable
+                    side.error_times_s.append(now_s)
+
+    def result(self) -> tuple[str | None, float]:
+        """Return why the new instances are worse, if they are, and otherwise how many seconds the comparison should get."""
+        least_chance = 1.0
+        for path, (new, old) in (*self._paths.items(), ("", (self.new, self.old))):
+            # One visitor whose requests all go to the same instance cannot be compared.
+            is_comparable = len(new.visitors) > 1 or new.is_comparable
+            if not (old.requests and is_comparable and _is_clearly_higher(new, old)):
+                continue
+            chance = _chance_of(new, old)
+            least_chance = min(least_chance, chance)
+            has_lasted = new.error_times_s[-1] - new.error_times_s[0] >= _MIN_SPAN_S
+            if chance <= _CERTAIN and has_lasted and new.errors >= _MIN_ERRORS:
+                subject = f"requests for {path}" if path else "requests"
+                return (
+                    f'{new.errors} of {new.requests} {subject} failed on a new instance of "{self._job_id}", '
+                    f"compared with {old.errors} of {old.requests} on the old ones"
+                ), 0
+        return None, next((wait_s for limit, wait_s in _PATIENCE_S if least_chance <= limit), 0)
+
+
+def _is_clearly_higher(new: _Side, old: _Side) -> bool:
+    """With enough requests, even a tiny difference is not chance."""
+    old_ratio = old.errors / old.requests
+    doubled = 2 * old_ratio
+    halfway_to_all = (1 + old_ratio) / 2
+    return new.errors / new.requests >= min(doubled, halfway_to_all) + _RATIO_MARGIN
+
+
+def _chance_of(new: _Side, old: _Side) -> float:
+    """Return the chance that equal instances split the errors at least this unevenly: a one-sided Fisher's exact test."""
+    errors = new.errors + old.errors
+    total = _log_choose(new.requests + old.requests, errors)
+    return sum(
+        math.exp(
+            _log_choose(new.requests, count) + _log_choose(old.requests, errors - count) - total
+        )
+        for count in range(new.errors, min(errors, new.requests) + 1)
+    )
+
+
+def _log_choose(items: int, chosen: int) -> float:
+    return math.lgamma(items + 1) - math.lgamma(chosen + 1) - math.lgamma(items - chosen + 1)

@@ -1,0 +1,1 @@
+"""Collect the observations of a release. Nothing here decides its verdict."""

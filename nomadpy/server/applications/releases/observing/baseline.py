@@ -1,0 +1,198 @@
+"""Note what works just before a release. Its watch looks for anything among that which stops working."""
+
+import asyncio
+import statistics
+from collections import defaultdict
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from nomadpy.feature_state.releases.stacks import stack_jobs
+from nomadpy.jobspec.children import is_parent
+from nomadpy.models.jobs import health as states
+from nomadpy.models.jobs.job import DATABASE_META, Job
+from nomadpy.models.network.requests import LoggedRequest
+from nomadpy.models.stacks.release import Baseline, StoredRelease, TrafficBaseline
+from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.judging.statuses import is_error
+from nomadpy.server.applications.releases.node_queries import NodeQueries
+from nomadpy.server.applications.releases.observing.crashes import is_steady
+from nomadpy.server.applications.releases.observing.tallies import path_name_of
+from nomadpy.server.applications.releases.observing.trials import plan_trials
+from nomadpy.server.applications.releases.progress import current_allocations, is_serving
+from nomadpy.server.applications.releases.roles import workers_among
+from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.workloads.health.failing_dependencies import node_failures
+from nomadpy.server.workloads.health.recorder import health_cache
+from nomadpy.state.engine.snapshot import Snapshot
+
+_BASELINE_S = 300
+_MAX_PATHS = 50
+_RATIO_REQUESTS = 50
+_LATEST_REQUESTS = 3
+"""This many of a path's last requests show whether it works or fails."""
+_USUAL_REQUESTS = 10
+"""A path also works if all but two of this many have succeeded."""
+
+
+async def with_baseline(
+    services: Services, row: StoredRelease, previous: StoredRelease | None
+) -> StoredRelease:
+    """Add what works now. If a release that has not passed still runs, what worked before that one must work too."""
+    release = row.release
+    jobs = stack_jobs(services.core.snapshot(), release.namespace, release.stack)
+    if jobs and any(step.changed for step in release.services):
+        row = await _measure(services, row, jobs)
+    if jobs and previous and _still_runs_unproven(previous):
+        row = _inherit(row, previous)
+    if release.rollback_to:
+        # An earlier version lacks the pages that were added since.
+        row = replace(row, baseline=replace(row.baseline, served_urls=()))
+    return row
+
+
+def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
+    """Summarize one service's requests, which are oldest first."""
+    by_path = defaultdict(list)
+    for request in requests:
+        by_path[path_name_of(request)].append(request)
+    failing, medians_ms = set(), {}
+    for path in sorted(by_path, key=lambda path: -len(by_path[path]))[:_MAX_PATHS]:
+        latest = by_path[path][-_LATEST_REQUESTS:]
+        successes = [request.status < 400 for request in by_path[path][-_USUAL_REQUESTS:]]
+        if all(request.failed for request in latest):
+            failing.add(path)
+        elif (
+            sum(successes[-_LATEST_REQUESTS:]) == _LATEST_REQUESTS
+            or sum(successes) >= _USUAL_REQUESTS - 2
+        ):
+            medians_ms[path] = statistics.median_low(each.latency_ms for each in by_path[path])
+    errors = [
+        is_error(request.status, counts_client_errors=path in medians_ms)
+        for request in requests
+        if (path := path_name_of(request)) not in failing
+    ]
+    return TrafficBaseline(
+        requests=len(errors),
+        # An outage that has ended must not make errors look usual.
+        error_ratio=min(
+            sum(part) / max(len(part), 1) for part in (errors, errors[-_RATIO_REQUESTS:])
+        ),
+        working_paths=tuple(medians_ms),
+        failing_paths=tuple(sorted(failing)),
+        medians_ms=medians_ms,
+    )
+
+
+def stricter(own: TrafficBaseline, earlier: TrafficBaseline) -> TrafficBaseline:
+    """Return a baseline that expects whatever works in either."""
+    medians_ms = dict(list((own.medians_ms | earlier.medians_ms).items())[-2 * _MAX_PATHS :])
+    measured = [entry for entry in (own, earlier) if entry.requests >= _RATIO_REQUESTS] or [own]
+    return replace(
+        min(measured, key=lambda entry: entry.error_ratio),
+        working_paths=tuple(medians_ms),
+        failing_paths=tuple(path for path in earlier.failing_paths if path not in medians_ms),
+        medians_ms=medians_ms,
+    )
+
+
+async def _measure(services: Services, row: StoredRelease, jobs: Sequence[Job]) -> StoredRelease:
+    release = row.release
+    state = services.core.snapshot()
+    nodes = NodeQueries(services)
+    changed = {step.job_id for step in release.services if step.changed}
+    # A request to a service that is down would wait for it, and so delay its repair.
+    serving = [job for job in jobs if is_serving(state, job.namespace, job.id)]
+    updated = [job for job in serving if job.id in changed]
+    routed = sorted({route.service for route in nodes.routes(jobs)})
+    since_s = release.submit_time // SECOND - _BASELINE_S
+    statuses, listed, trials, ports = await asyncio.gather(
+        nodes.statuses(nodes.sample_urls(sorted(serving, key=lambda job: job.id not in changed))),
+        nodes.requests(release.namespace, routed, since_s * SECOND),
+        plan_trials(services, row, since_s),
+        asyncio.gather(*map(nodes.ports, updated)),
+    )
+    # The errors of instances that have been replaced would excuse the same errors in this release.
+    running = {alloc.id for job in jobs for alloc in current_allocations(state, job)}
+    requests = [request for request in listed.requests if request.alloc_id in running]
+    databases = [job for job in state.jobs(release.namespace) if DATABASE_META in (job.meta or ())]
+    suspects = changed | row.fallback.digests.keys()
+    excluded = suspects | workers_among(jobs)
+    failures = {(node.id, failure.name) for node, failure in node_failures(state)}
+    baseline = Baseline(
+        traffic={
+            name: traffic_baseline([request for request in requests if request.service == name])
+            for name in routed
+        },
+        open_ports={
+            job.id: tuple(port for port, is_open in gates.items() if is_open)
+            for job, gates in zip(updated, ports, strict=True)
+        },
+        bystanders=tuple(
+            job.id
+            for job in (*serving, *databases)
+            if job.type == "service" and job.id not in excluded and not job.stop
+            if _is_fully_running(health_cache(services).of(state, job))
+        ),
+        served_urls=_mostly_below(400, statuses),
+        steady_jobs=_steady_jobs(row, state),
+        known_failures=tuple(sorted(failures)),
+    )
+    row = row.updated(checked_urls=_mostly_below(500, statuses))
+    failing = [url for url in statuses if statuses[url] and url not in row.release.checked_urls]
+    failing += [path for entry in baseline.traffic.values() for path in entry.failing_paths]
+    if release.rollback_to and failing:
+        subject = f"{failing[0]} and other URLs were" if len(failing) > 1 else f"{failing[0]} was"
+        note = f"{subject} failing before this rollback, and may still be. To check, run `nomadpy traffic`."
+        row = row.updated(notes=(*release.notes, note))
+    return replace(row, baseline=baseline, trials=trials)
+
+
+def _inherit(row: StoredRelease, earlier: StoredRelease) -> StoredRelease:
+    def union(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
+        return tuple(dict.fromkeys([*first, *second]))
+
+    own, before = row.baseline, earlier.baseline
+    included = {step.job_id for step in row.release.services}
+    baseline = replace(
+        own,
+        traffic=own.traffic
+        | {name: stricter(own.traffic.get(name, old), old) for name, old in before.traffic.items()},
+        served_urls=union(own.served_urls, before.served_urls),
+        steady_jobs=union(own.steady_jobs, [job for job in before.steady_jobs if job in included]),
+        bystanders=own.bystanders if own != Baseline() else before.bystanders,
+    )
+    urls = union(row.release.checked_urls, earlier.release.checked_urls)
+    return replace(row.updated(checked_urls=urls), baseline=baseline)
+
+
+def _still_runs_unproven(previous: StoredRelease) -> bool:
+    release = previous.release
+    reverted = {step.job_id for step in release.reverts if step.state == "ready"}
+    updated = {s.job_id for s in release.services if s.changed and s.index and not s.is_migration}
+    is_undone = 0 < len(reverted) == len(release.reverts) and updated <= reverted
+    return not (previous.has_passed or is_undone)
+
+
+def _mostly_below(limit: int, statuses: dict[str, list[int]]) -> tuple[str, ...]:
+    return tuple(
+        url for url, seen in statuses.items() if 2 * sum(code < limit for code in seen) > len(seen)
+    )
+
+
+def _steady_jobs(row: StoredRelease, state: Snapshot) -> tuple[str, ...]:
+    release = row.release
+    steady = []
+    for step in release.services:
+        staged = row.staged.get(step.job_id)
+        if staged is None or not step.changed or step.is_migration or is_parent(staged.job):
+            continue
+        current = state.job(release.namespace, step.job_id)
+        is_added_service = current is None and staged.job.type == "service"
+        if is_added_service or (current and is_steady(state, current, release.submit_time)):
+            steady.append(step.job_id)
+    return tuple(steady)
+
+
+def _is_fully_running(health: states.JobHealth) -> bool:
+    return health.running >= health.desired > 0 and health.state != states.FAILING

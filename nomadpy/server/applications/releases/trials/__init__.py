@@ -1,1 +1,0 @@
-"""Try a service's new instances while its old ones still serve."""
