@@ -104,5 +104,5 @@ def test_offline_hosts_get_a_runtime_from_the_laptop_or_from_the_debian_package(
 
         assert "Kept /opt/nomadpy" in packaged.run("apt-get remove -y nomadpy")
         for host in (client, packaged):
-            laptop.type_in(f"nomadpy cluster remove root@{host.address}")
+            laptop.type_in(f"nomadpy cluster remove -yes root@{host.address}")
             assert not host.path("/opt/nomadpy").exists()
