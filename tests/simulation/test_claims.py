@@ -1,9 +1,12 @@
 """Concurrent claims on host ports and subnets under faults. Replay a seed with `./run sim --claims --subnets --seeds SEED --log debug`."""
 
+from dataclasses import replace
+
 import pytest
 
 from nomadpy.feature_state.network import node_subnets, virtual_addresses
 from nomadpy.feature_state.network.schema import VIRTUAL_ADDRESSES
+from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.models.network.policy import VirtualAddress
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import port_claims, proxies
@@ -32,14 +35,14 @@ def test_no_two_hosts_ever_use_one_subnet(seed):
 
 
 def test_control_reusing_the_subnet_of_a_purged_node_is_caught(monkeypatch):
-    retire = node_subnets.retire
-
-    def retire_and_release(tx, node_id, **options):
+    def retire_and_release(tx, node_id, is_unused):
         row = node_subnets.node_subnet(tx, node_id)
-        retire(tx, node_id, **options)
+        node_subnets.retire(tx, node_id, is_unused)
         node_subnets.release(tx, [row.subnet] if row else [])
 
-    monkeypatch.setattr(node_subnets, "retire", retire_and_release)
+    monkeypatch.setattr(
+        SCHEMA, "hooks", replace(SCHEMA.hooks, on_node_delete=(retire_and_release,))
+    )
     assert "10.160." in run_seed(1, subnets=True, trouble_s=8.0).violation
 
 

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from nomadpy.feature_state.kv import operations
+from nomadpy.fsm import formats
 from nomadpy.server.integrations.kv import session_timers
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import restored_locks
@@ -30,7 +31,7 @@ def test_transactions_are_atomic_and_locks_are_exclusive(seed):
         (session_timers, "TTL_MULTIPLIER", 0.1, "expired during its lease"),
         (session_timers, "MAX_LOCK_DELAY_NS", 0, "during its lock delay"),
         (operations, "apply", apply_without_check_and_set, "was not atomic"),
-        (restored_locks, "keep_holders", lambda _, restored: restored, "a restore moved the lock"),
+        (restored_locks, "SINCE_FORMAT", formats.HIGHEST + 1, "a restore moved the lock"),
     ],
 )
 def test_control_a_broken_server_is_caught(monkeypatch, module, name, broken, violation):

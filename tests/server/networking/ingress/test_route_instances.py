@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from nomadpy.agent.services.addresses import Place
 from nomadpy.agent.services.registrations import registration_of
+from nomadpy.feature_state.network import proxied_services
 from nomadpy.feature_state.network.proxied_services import at_own_port
 from nomadpy.models import calls
 from nomadpy.models.allocations.allocation import AllocNetworkStatus
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.rpc.methods import service_registrations
-from nomadpy.state.tables import proxies
 from tests.server.networking.ingress.test_route_table import (
     BOTH,
     HOST,
@@ -167,7 +167,7 @@ async def test_a_new_service_does_not_recompute_the_instances_of_the_others():
             service = {"Name": f"web-{number}", "PortLabel": "http", "Ingress": ingress}
             group = {"Services": [service], "Networks": [{"DynamicPorts": [{"Label": "http"}]}]}
             await start(world, node, job(f"web-{number}", group=group))
-            with mock.patch.object(proxies, "at_own_port", wraps=at_own_port) as spy:
+            with mock.patch.object(proxied_services, "at_own_port", wraps=at_own_port) as spy:
                 assert len(reached(await table(world, node))) == number + 1
             computed.append(spy.call_count)
         assert computed[-1] == computed[0] > 0
