@@ -10,8 +10,11 @@ from dataclasses import dataclass, field
 
 from nomadpy.models.stacks.observations import Tally
 
-_PATIENCE_S = ((0.002, 45), (0.05, 13))
+_PATIENCE_S = ((0.002, 45), (0.05, 20))
 """How long a comparison continues while the new instances' errors are at most this likely to be chance."""
+_BUSY_PATH = 10
+_GAP_S = 13
+"""The same while a path that has had _BUSY_PATH requests on the old instances has had none on the new ones."""
 _CERTAIN = 1e-4
 """The chance below which they are worse. It is this low because each path is tested every second."""
 _MIN_ERRORS = 3
@@ -53,20 +56,23 @@ class Comparison:
         """Return why the new instances are worse, if they are, and otherwise how many seconds the comparison should get."""
         least_chance = 1.0
         for path, (new, old) in (*self._paths.items(), ("", (self.new, self.old))):
-            # One visitor whose requests all go to the same instance cannot be compared.
-            is_comparable = len(new.visitors) > 1 or new.is_comparable
-            if not (old.requests and is_comparable and _is_clearly_higher(new, old)):
+            if not (old.requests and new.errors and _is_clearly_higher(new, old)):
                 continue
             chance = _chance_of(new, old)
             least_chance = min(least_chance, chance)
             has_lasted = new.error_times_s[-1] - new.error_times_s[0] >= _MIN_SPAN_S
-            if chance <= _CERTAIN and has_lasted and new.errors >= _MIN_ERRORS:
+            # One visitor whose requests all go to the same instance raises doubt, but proves nothing.
+            is_comparable = len(new.visitors) > 1 or new.is_comparable
+            if chance <= _CERTAIN and has_lasted and is_comparable and new.errors >= _MIN_ERRORS:
                 subject = f"requests for {path}" if path else "requests"
                 return (
                     f'{new.errors} of {new.requests} {subject} failed on a new instance of "{self._job_id}", '
                     f"compared with {old.errors} of {old.requests} on the old ones"
                 ), 0
-        return None, next((wait_s for limit, wait_s in _PATIENCE_S if least_chance <= limit), 0)
+        sides = self._paths.values()
+        has_gap = any(old.requests >= _BUSY_PATH and not new.requests for new, old in sides)
+        usual_s = _GAP_S if has_gap else 0
+        return None, next((s for limit, s in _PATIENCE_S if least_chance <= limit), usual_s)
 
 
 def _is_clearly_higher(new: _Side, old: _Side) -> bool:
