@@ -161,15 +161,6 @@ def test_one_pass_runs_the_slow_half_of_the_fixed_set_and_a_turn(suite):
     assert run(suite, 2, "--speed", "slow")[0] == {"slow", "real"} | run(suite, 2)[0]
 
 
-def test_consecutive_turns_repeat_every_file_once_on_another_python(monkeypatch):
-    repeated = []
-    for turn in range(selection.SHARES):
-        monkeypatch.setattr(selection, "TURN", turn)
-        repeated += selection.files_of_turn()
-    simulations = set(selection.TESTS.glob("simulation/test_*.py"))
-    assert sorted(repeated) == sorted(set(selection.TESTS.rglob("test_*.py")) - simulations)
-
-
 @pytest.mark.slow
 def test_an_ordinary_user_is_told_how_to_run_the_tests_that_need_root(suite):
     add_speeds(suite, user_id=1000)

@@ -193,12 +193,6 @@ def seeds(count, *, failed=()):
     return list(dict.fromkeys([*failed, *range(first, first + count)]))
 
 
-def files_of_turn():
-    """Return this turn's share of the test files, other than simulations, for a second run on another Python version."""
-    files = sorted(path for path in TESTS.rglob("test_*.py") if path.parent.name != "simulation")
-    return files[TURN % SHARES :: SHARES]
-
-
 @functools.cache
 def file_name(path):
     """Return a test file's path below tests/. Without the cache, this takes seconds in every worker."""

@@ -11,15 +11,13 @@ from nomadpy.acl.missing_permission import EXPIRED, UNKNOWN
 from nomadpy.daemon.setup.server_process import ServerProcess
 from nomadpy.fsm import commands
 from nomadpy.models.access.acl import Policy, Role, RolePolicy, Token
-from nomadpy.models.access.acl_requests import BootstrapWrite
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.calls import EventsRead, JobWrite, Read
 from nomadpy.models.envelope import QueryOptions, WriteOptions
 from nomadpy.models.nodes.host_volume import HostVolume
-from nomadpy.models.nodes.node import VERSION_ATTRIBUTE, HostVolumeInfo
+from nomadpy.models.nodes.node import HostVolumeInfo
 from nomadpy.models.nodes.volume_backup import COPY_ATTRIBUTE, VolumeCopy
 from nomadpy.rpc.methods import (
-    acl,
     allocs,
     events,
     host_volumes,
@@ -29,7 +27,7 @@ from nomadpy.rpc.methods import (
     nodes,
     search,
 )
-from nomadpy.runtime.errors import ConflictError, NotFoundError, PermissionDeniedError
+from nomadpy.runtime.errors import NotFoundError, PermissionDeniedError
 from tests.support.server.server_world import World, body, job, running
 
 SECOND = 1_000_000_000
@@ -217,20 +215,6 @@ async def test_a_blocking_query_ends_with_a_rejection_when_its_token_was_revoked
         await put(world, ROOT, "secret")
         with pytest.raises(PermissionDeniedError):
             body(await waiting)
-
-
-async def test_bootstrap_waits_for_agents_that_enforce_acls() -> None:
-    async with running(acl_enabled=True) as world:
-        old = await world.node("n1", attributes={"nomad.version": "2.0.0"})
-        with pytest.raises(ConflictError, match=f"n1 \\({old.id}"):
-            await world.call(acl.BOOTSTRAP, BootstrapWrite())
-        await old.heartbeat("down")
-        await world.call(acl.BOOTSTRAP, BootstrapWrite())
-        with pytest.raises(ConflictError, match="n1"):
-            await old.heartbeat("ready")
-        with pytest.raises(ConflictError, match="n1"):
-            await old.register()
-        await old.register(attributes={VERSION_ATTRIBUTE: "1.0.0"})
 
 
 async def test_the_leader_names_servers_whose_setting_differs(

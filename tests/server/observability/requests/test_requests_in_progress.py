@@ -27,24 +27,26 @@ async def test_callers_share_rounds_and_learn_which_nodes_are_busy_or_unreachabl
         await asyncio.sleep(0.1)
         return NodeInProgress(allocs={"a0": BUSY} if "a0" in request.alloc_ids else {})
 
+    async def idle(_context, _request):
+        return NodeInProgress()
+
     async def broken(_context, _request):
         raise DefiniteError("HAProxy is not responding")
 
     async with running(3) as world, contextlib.AsyncExitStack() as stack:
         nodes = {}
-        for name, handler in {"busy": busy, "broken": broken, "old": None}.items():
+        for name, handler in {"busy": busy, "broken": broken, "idle": idle}.items():
             node = nodes[name] = await world.node(f"n{len(nodes)}")
             await node.register()
             await world.caught_up()
             dispatcher = Dispatcher()
-            if handler:
-                dispatcher.register(requests.CLIENT_IN_PROGRESS, handler)
+            dispatcher.register(requests.CLIENT_IN_PROGRESS, handler)
             addresses = [server.address for server in world.servers]
             await stack.enter_async_context(node.attached(dispatcher, *addresses))
 
-        async def query(alloc_id, secret_id=nodes["old"].node.secret_id, **fields):
+        async def query(alloc_id, secret_id=nodes["idle"].node.secret_id, **fields):
             request = InProgressRequest(
-                node_id=nodes["old"].id, secret_id=secret_id, alloc_id=alloc_id, **fields
+                node_id=nodes["idle"].id, secret_id=secret_id, alloc_id=alloc_id, **fields
             )
             return await world.call(requests.IN_PROGRESS, request, at=world.followers[0])
 
@@ -54,6 +56,6 @@ async def test_callers_share_rounds_and_learn_which_nodes_are_busy_or_unreachabl
         assert others == [InProgress(unreachable=unreachable)] * 19
         assert len(rounds) == 2
 
-        assert await query("a0", node_ids=(nodes["old"].id,)) == InProgress()
+        assert await query("a0", node_ids=(nodes["idle"].id,)) == InProgress()
         with pytest.raises(NomadError, match=r"(?i)secret|denied"):
             await query("a0", secret_id="wrong")

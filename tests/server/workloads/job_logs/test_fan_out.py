@@ -1,4 +1,4 @@
-"""A server merges the logs of nodes that are slow, silent, old or failing. These tests run on virtual time."""
+"""A server merges the logs of nodes that are slow, silent or failing. These tests run on virtual time."""
 
 import asyncio
 import contextlib
@@ -10,7 +10,7 @@ import pytest
 
 from nomadpy.models.calls.job_logs import LAST, MORE, LogBatch, LogPosition, NodeLogsRead
 from nomadpy.rpc.streams import local_pair
-from nomadpy.runtime.errors import ConnectionLostError, NotFoundError, UnsupportedError
+from nomadpy.runtime.errors import ConnectionLostError, NotFoundError
 from nomadpy.server.workloads.job_logs import fan_out
 from nomadpy.server.workloads.job_logs.fan_out import FanOut, Target
 
@@ -100,7 +100,6 @@ async def test_each_node_that_fails_is_reported_and_the_others_are_still_read():
     nodes = Nodes(
         fine=[[batch(1, 5, caught_up=True)]],
         down=[[NotFoundError("No path to node")]],
-        old=[[UnsupportedError("rpc method is not served")]],
         silent=[[FOREVER]],
         stalls=[[batch(2), FOREVER]],
         garbled=[[LAST + b"\xc1"]],
@@ -109,8 +108,7 @@ async def test_each_node_that_fails_is_reported_and_the_others_are_still_read():
     lines = await read(nodes, hidden=["secret"])
     assert values_of(lines, "Time") == [1, 2, 5]
     reasons = {line["NodeName"]: line["Reason"] for line in values_of(lines, "Unreachable")}
-    assert set(reasons) == {"down", "old", "silent", "stalls", "garbled", ""}
-    assert "older version" in reasons["old"]
+    assert set(reasons) == {"down", "silent", "stalls", "garbled", ""}
     assert "secret" not in json.dumps(lines)
 
 
