@@ -49,6 +49,9 @@ def test_the_recorded_contexts_read_the_stacks_releases(recorded):
         )
         cli("context", "import", "-name=ci", recorded / "ci.context")
         history = json.loads(cli("stack", "history", "-json", "notes"))
+        # A snapshot can be from the newest release's watch, which the new leader then ends.
+        details = history[0].get("Details", [])
+        details[:] = [line for line in details if "could not watch it in time" not in line]
         assert not changed_fields(json.loads((recorded / "history.json").read_text()), history)
 
 
