@@ -67,6 +67,7 @@ NEVER_SUCCEEDS = (
     "/v1/agent/faults/",
     "/v1/fault/",
     "/v1/backup/",
+    "/v1/stack/{name}",
     "/v1/acl/role/",
     "/v1/acl/binding-rule/",
     "/v1/scaling/policy/",
