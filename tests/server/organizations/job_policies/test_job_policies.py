@@ -188,7 +188,8 @@ async def test_without_the_cel_library_no_job_passes_a_stored_policy(monkeypatch
     monkeypatch.setitem(sys.modules, "cel", None)
     monkeypatch.setattr(enforcement, "__package__", "absent")
     policy = SentinelPolicy(name="any", policy="true", enforcement_level=ADVISORY)
-    state = mock.Mock(job_policies=lambda: [policy], job=lambda *_: None, namespace=lambda _: None)
+    monkeypatch.setattr(enforcement, "policies_by_prefix", lambda _: [policy])
+    state = mock.Mock(job=lambda *_: None, namespace=lambda _: None)
     caller = SimpleNamespace(name="", token=None, rights=SimpleNamespace(management=True))
-    with pytest.raises(DefiniteError, match="no prebuilt CEL library"):
+    with pytest.raises(DefiniteError, match="lacks the CEL library"):
         await Enforcement().check(state, Job(id="web"), caller)
