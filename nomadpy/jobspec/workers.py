@@ -181,7 +181,7 @@ def _with_restarts(task: Task) -> Task:
 
 
 def _with_deployed_secrets(task: Task) -> Task:
-    """An import makes only services follow their external secrets, because each run of a batch job reads them anew."""
+    """An import makes only services follow their external secrets, because each run of a batch job reads them again."""
     secrets = [
         replace(secret, change_mode=template_inputs.MODE)
         if secret.name == SUPPLIED_SECRET

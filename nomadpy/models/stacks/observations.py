@@ -70,7 +70,7 @@ class Crash(Wire, frozen=True, kw_only=True):
     """Unix nanoseconds, by the node's clock."""
     description: str
     is_final: bool = False
-    """The job has failed for good, so no further crash will follow."""
+    """The job has failed permanently, so no further crash will follow."""
 
 
 class Observation(Wire, frozen=True, kw_only=True, omit_defaults=True):

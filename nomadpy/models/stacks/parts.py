@@ -17,7 +17,7 @@ class JobStart(Wire, frozen=True, kw_only=True):
 
 
 class ReleasePart(Wire, frozen=True, kw_only=True):
-    """Some of a step's jobs. They have no effect until the step's own entry takes all of its parts at once."""
+    """Some of a step's jobs. They have no effect until the step's own entry applies all of its parts atomically."""
 
     write_id: str
     number: int

@@ -85,7 +85,8 @@ def install(
 
     `base` is the directory of the layer with Python, and `script` is the text of unpack.sh.
     """
-    directory, python = RUNTIMES / layer.name, base / "bin/python"
+    directory = RUNTIMES / layer.name
+    python = base / "bin/python"
     if (directory / COMPLETE).exists():
         return
     if (archive := uploads / layer.archive).exists():
@@ -118,7 +119,8 @@ def fill(
     `python` is any interpreter of the layer's version, even on another platform. `wheels` replaces pip's package index.
     """
     directory = base.with_name(layer.name)
-    site, staging = directory / SITE, directory / ".libraries"
+    site = directory / SITE
+    staging = directory / ".libraries"
     for path in (site, staging):
         shutil.rmtree(path, ignore_errors=True)
     staging.mkdir(parents=True)

@@ -131,7 +131,8 @@ class Host(Session):
         A server gets the policy library if that is prebuilt for it, or if the cluster `needs_policies`.
         """
         assert self._runtime is not None
-        runtime, existing = self._runtime, self.facts.environment(bundle.name)
+        runtime = self._runtime
+        existing = self.facts.environment(bundle.name)
         layers = layers_for(self.facts.machine, is_server=is_server, may_compile=needs_policies)
         missing = [layer for layer in layers if layer.name not in self.facts.layers]
         is_unchanged = existing and not missing

@@ -64,7 +64,8 @@ class Bundle:
         with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=archives.LEVEL) as archive:
             for name, content in self._files.items():
                 member = tarfile.TarInfo(name)
-                member.size, member.mtime = len(content), archives.MTIME
+                member.size = len(content)
+                member.mtime = archives.MTIME
                 archive.addfile(member, io.BytesIO(content))
         return packed.getvalue()
 

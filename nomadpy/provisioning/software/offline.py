@@ -59,7 +59,8 @@ def save_for_offline_hosts(
 
 def build_debian_package(machine: str, runtimes: Path, directory: Path) -> Path:
     """Write a package into `directory`, and return its path. `runtimes` has the layers' archives, or gets them."""
-    bundle, runtime = Bundle(), layers_for(machine, is_server=True, may_compile=False)
+    bundle = Bundle()
+    runtime = layers_for(machine, is_server=True, may_compile=False)
     base, architecture = layers.RUNTIMES / runtime[0].name, _DEBIAN_NAMES[machine]
     names = {"base": base, "archives": _ARCHIVES, "complete": layers.COMPLETE}
     arguments = bundle.name, str(_ARCHIVES), list(map(list, runtime)), unpack_script()

@@ -121,7 +121,7 @@ class Releases:
         )
 
     async def submit(self, context: CallContext, request: ReleaseSubmit) -> Answer:
-        """Admit all of a release's jobs, and then store it and start the first of them, all at once."""
+        """Admit all of a release's jobs, and then store it and start the first of them, atomically."""
         _check(request, self._core.snapshot())
         request_id = request.options.request_id
         for attempt in range(1, _ATTEMPTS):

@@ -27,7 +27,7 @@ PART_BYTES = 1 << 20
 async def propose_step(
     core: Core, state: Snapshot, step: Step, history: HistoryWrite | None, request_id: str = ""
 ) -> Applied:
-    """Apply a step, all at once. Raises ConflictError if the release, or a job that it starts, has changed since `state`."""
+    """Apply a step atomically. Raises ConflictError if the release, or a job that it starts, has changed since `state`."""
     command = ReleaseWrite(
         row=step.row,
         replaces=releases.predecessor_index(state, step.row.release),

@@ -42,7 +42,7 @@ class StackKeeper(Duty):
         self._abandoned_writes: list[str] = []
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Note the large releases that an earlier leader was staging. A retry of one stages it anew."""
+        """Note the large releases that an earlier leader was staging. A retry of one stages it again."""
         self._abandoned_writes = sorted(
             {part.write_id for part in values(snapshot.rows(RELEASE_PARTS))}
         )

@@ -134,7 +134,8 @@ def download_software(call: Call) -> None:
     """Fill a directory for -wheels."""
     if not call.operand():
         raise UsageError("The directory's name must not be empty")
-    flags, directory = call.options, Path(call.operand())
+    flags = call.options
+    directory = Path(call.operand())
     machines = flags.many("arch") or ["x86_64"]
     save_for_offline_hosts(say, directory, machines, may_compile=flags.on("policies"))
     say(f"To install from it, pass -wheels={shlex.quote(str(directory))}")

@@ -9,7 +9,7 @@ _EXPERIMENT_S = 20
 """How long a control serves if nothing suggests that it does better."""
 _SHARED_ERRORS = 3
 _TELLING_ERRORS = 20
-"""If a path fails this often in a row beside a control, some of those requests have reached the control."""
+"""If a path fails this often in a row while a control runs, some of those requests have reached the control."""
 _URL_REQUESTS = 3
 _MIXED_INTERVALS = 3
 _MIXED_REQUESTS = 6

@@ -144,7 +144,7 @@ class _Watch:
         self._quiet_after_s = max(self._quiet_after_s, self._now_s + quiet_s)
 
     def _fact(self, observation: Observation) -> ReleaseFailure | None:
-        """Return a failure that the new instances show by themselves."""
+        """Return a failure that needs no comparison with old instances."""
         for job_id, ports in observation.closed_ports.items():
             reason = describe_closed(job_id, list(ports))
             return ReleaseFailure(cause="service", reason=reason, job_id=job_id)

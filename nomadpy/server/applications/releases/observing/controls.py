@@ -21,7 +21,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 def controls_for(
     row: StoredRelease, state: Snapshot, read_variable: ReadVariable
 ) -> list[Job] | None:
-    """Return the controls to register, or None if a changed service cannot run beside its last good version."""
+    """Return the controls to register, or None if a changed service cannot run alongside its last good version."""
     release = row.release
     if not row.fallback.number:
         return None

@@ -1,6 +1,6 @@
 """Plan a release's trials, and request the same pages from a job's new and old instances.
 
-The state machine keeps requests from an instance that has not passed, and `deployment_gate` keeps its deployment from going on.
+The state machine keeps requests from an instance that has not passed, and `deployment_gate` keeps its deployment from continuing.
 """
 
 import asyncio
