@@ -4,7 +4,15 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from nomadpy.feature_state.releases.schema import RELEASES
-from nomadpy.models.stacks.history import DEPLOYED, FAILED, MAX_RELEASES, SUBMITTED, SUPERSEDED
+from nomadpy.models.stacks.history import (
+    DEPLOYED,
+    FAILED,
+    MAX_RELEASES,
+    SUBMITTED,
+    SUPERSEDED,
+    Release,
+    ReleaseList,
+)
 from nomadpy.models.stacks.observations import MAX_OBSERVATIONS, OBSERVATIONS_FORMAT, Observation
 from nomadpy.models.stacks.release import ReleaseFailure, StackRelease, StoredRelease
 from nomadpy.state.engine.table import select
@@ -28,6 +36,17 @@ def _newest_first(rows: list[StoredRelease]) -> list[StoredRelease]:
 def newest(reads: Reads, namespace: str, stack: str) -> StoredRelease | None:
     """Return a stack's newest release."""
     return next(iter(of_stack(reads, namespace, stack)), None)
+
+
+def passed(reads: Reads, namespace: str, stack: str, history: ReleaseList) -> list[Release]:
+    """Return the releases in a stack's history that a revert may return to, oldest first."""
+    attempts = reversed(of_stack(reads, namespace, stack))
+    has_passed = {row.release.history_time: row.has_passed for row in attempts}
+    return [
+        entry
+        for entry in history.releases
+        if entry.status == DEPLOYED and has_passed.get(entry.time_ns, True)
+    ]
 
 
 def predecessor_index(reads: Reads, release: StackRelease) -> int:

@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -147,20 +147,23 @@ def drop_oldest_release(record: HasReleases) -> None:
     del record.releases[1 if len(record.releases) > 2 and good == record.releases[:1] else 0]
 
 
-def kept_images(record: HasReleases) -> list[str]:
+def kept_images(record: HasReleases, passed: Sequence[Release] = ()) -> list[str]:
     """Return the references of the images that a rollback or a returning service may need.
 
     Those are the images of the last two good releases, and of up to two later ones whose result nobody has recorded.
+    The last of the `passed` releases keeps its images too, because a revert skips those without that verdict.
     """
     chosen: dict[str, list[dict[str, str]]] = {DEPLOYED: [], SUBMITTED: []}
-    pins = list(record.kept_pins.values())
+    releases = list(passed[-1:])
     for release in reversed(record.releases):
         # A rollback repeats an earlier release, and the two count as one.
         jobs = {name: job.digest for name, job in release.jobs.items()}
         peers = chosen.get(release.status)
         if peers is not None and jobs not in peers and max(len(peers), len(chosen[DEPLOYED])) < 2:
             peers.append(jobs)
-            pins += [record.pins[key] for key in release.images.values() if key in record.pins]
+            releases.append(release)
+    keys = {key for release in releases for key in release.images.values()}
+    pins = [*record.kept_pins.values(), *(record.pins[key] for key in keys & record.pins.keys())]
     return sorted({pin.reference for pin in pins if not pin.no_copy})
 
 

@@ -101,7 +101,7 @@ def numbered(
         changed=changed if follows_failure else None,
     )
     entry = history.releases[-1]
-    good = _passed(history, state, release)
+    good = releases.passed(state, release.namespace, release.stack, history)
     was_deployed = entry in good
     if not was_deployed:
         entry.status = SUBMITTED
@@ -116,17 +116,6 @@ def numbered(
     if was_deployed or release.rollback_to:
         return row
     return replace(row, fallback=_fallback(release, good[-1], jobs, state) if good else Fallback())
-
-
-def _passed(history: ReleaseList, state: Snapshot, release: StackRelease) -> list[Release]:
-    """Return the releases that a revert may return to, oldest first."""
-    attempts = reversed(releases.of_stack(state, release.namespace, release.stack))
-    has_passed = {row.release.history_time: row.has_passed for row in attempts}
-    return [
-        entry
-        for entry in history.releases
-        if entry.status == DEPLOYED and has_passed.get(entry.time_ns, True)
-    ]
 
 
 def _step(job: Job, state: Snapshot, *, is_migration: bool) -> ServiceRollout:

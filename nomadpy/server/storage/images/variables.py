@@ -1,5 +1,6 @@
 """Read what namespaces record about images: registry logins, and the images of earlier releases."""
 
+from nomadpy.feature_state.releases.releases import passed
 from nomadpy.feature_state.releases.schema import STACKS
 from nomadpy.models.calls.images import RegistryLogin
 from nomadpy.models.images import MAX_IMAGES
@@ -23,7 +24,9 @@ def wanted_origins(reads: Reads, keyring: Keyring) -> set[Origin]:
     """Return the registry images to keep a copy of. Raises NomadError if a stack's record cannot be decrypted."""
     wanted = current_origins(reads)
     for stack in values(reads.rows(STACKS)):
-        wanted.update((stack.namespace, name) for name in kept_images(stack.history())[:MAX_IMAGES])
+        history = stack.history()
+        kept = kept_images(history, passed(reads, stack.namespace, stack.name, history))
+        wanted.update((stack.namespace, name) for name in kept[:MAX_IMAGES])
     for namespace in reads.namespaces():
         for record in reads.variables(namespace.name, RECORD_PREFIX):
             listed = stored_items(reads, keyring, namespace.name, record.path).get(
