@@ -159,6 +159,7 @@ class Baseline(Wire, frozen=True, kw_only=True):
     - served_urls: the checked URLs that did not return a client error either.
     - steady_jobs: the jobs that it changes or adds, and that were not crashing.
     - known_failures: the node IDs and names of the dependencies that were already failing. It is unset if there were none.
+    - outages: the URLs and paths that had worked lately, but were failing. It is unset if there were none.
     """
 
     traffic: dict[str, TrafficBaseline] = _empty()
@@ -167,6 +168,7 @@ class Baseline(Wire, frozen=True, kw_only=True):
     served_urls: tuple[str, ...] = ()
     steady_jobs: tuple[str, ...] = ()
     known_failures: tuple[tuple[str, str], ...] | msgspec.UnsetType = msgspec.UNSET
+    outages: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Fallback(Wire, frozen=True, kw_only=True):

@@ -16,7 +16,11 @@ from nomadpy.models.stacks.release import Baseline, ReleaseEvidence, StackReleas
 from nomadpy.models.stacks.trial import Trial
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.judging import verdicts
-from nomadpy.server.applications.releases.observing.baseline import stricter, traffic_baseline
+from nomadpy.server.applications.releases.observing.baseline import (
+    broken_paths,
+    stricter,
+    traffic_baseline,
+)
 from nomadpy.server.applications.releases.observing.tallies import tallies_of
 from tests.support.server.release_cases import VISITS, WARM_UP_S, own_status
 from tests.support.server.release_sequences import Outcome, Truth
@@ -51,6 +55,7 @@ class Model:
         self._events = []
         self._outages = []
         self._unproven = None
+        self._was_checked = False
 
     def play(self):
         self._pass_time(15)
@@ -110,16 +115,22 @@ class Model:
             [entry for entry in self._log[-300:] if entry.alloc_id in running]
         )
         is_checked = self._page(self._serving[0]) == 200
+        baseline = Baseline(traffic={"web": traffic})
+        outages = broken_paths(baseline, self._log[-1000:])
+        if self._was_checked and not is_checked:
+            outages.append(_URL)
+        self._was_checked |= is_checked
         if self._unproven:
-            traffic = stricter(traffic, self._unproven[0].traffic["web"])
-            is_checked |= self._unproven[1]
-        return Baseline(traffic={"web": traffic}), is_checked
+            traffic = stricter(traffic, self._unproven.traffic["web"])
+            outages = self._unproven.outages
+        return Baseline(traffic={"web": traffic}, outages=tuple(outages)), self._was_checked
 
     def _release(self, version, entry):
         outcome = Outcome(version, entry.kind, self._now_s)
         self.truth.outcomes.append(outcome)
         self._events = [event._replace(at_s=self._now_s + event.at_s) for event in entry.events]
-        baseline, is_checked = self._unproven = self._baseline()
+        baseline, is_checked = self._baseline()
+        self._unproven = baseline
         is_compared = len(self._serving) > 1 and self._plan.shape not in (
             "own-proxy",
             "published-port",
@@ -146,7 +157,7 @@ class Model:
             self._check_replay(replace(evidence, observations=tuple(stored)), judgment)
         if outcome.verdict == "fail" and self._plan.overlaps:
             self._serving = self._start(self._good[0], "good", self._replicas)
-            self._unproven, self._log = None, []
+            self._unproven = None
         elif outcome.verdict == "pass":
             self._good, self._unproven = (version, entry.kind), None
         new = [instance for instance in self._serving if instance.version == version]

@@ -141,13 +141,8 @@ def _evidence(truth, outcome):
 
     if len(seen(truth.crashes)) >= 3:
         return "three crashes"
-    # Requests that already failed just before a release say nothing about it.
-    just_before = (outcome.submitted_s - 10, outcome.submitted_s + 1)
-    had_errors = any(just_before[0] < time_s < just_before[1] for time_s, _ in truth.own_errors)
-    if had_errors or truth.had_outage(*just_before):
-        return None
     errors = seen(truth.own_errors)
-    has_lasted = len(errors) >= 20 and errors[-1] - errors[0] >= 8
+    has_lasted = len(errors) >= 5 and errors[-1] - errors[0] >= 3
     return f"{len(errors)} errors" if has_lasted else None
 
 

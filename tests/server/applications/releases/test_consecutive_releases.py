@@ -6,6 +6,8 @@ import math
 import pytest
 
 from nomadpy.feature_state.releases.releases import of_stack
+from nomadpy.models.image_pins import PIN_KEY, ImagePin
+from nomadpy.server.storage.images.variables import wanted_origins
 from tests.support.server.release_site import application, site
 
 
@@ -112,6 +114,51 @@ async def test_an_outage_that_has_just_ended_does_not_excuse_a_release(deploys_d
         release = await running.up(*stack_of((2, "one-path"), NEWER), until="done")
         assert release.status == "failed"
         assert running.running()["web"] == [1]
+
+
+@pytest.mark.parametrize(
+    ("shape", "outage", "kind", "verdict"),
+    [
+        ("one-replica", "form_outage_until_s", "one-path", "fail"),
+        ("one-replica", "form_outage_until_s", "good", "pass"),
+        ("published-port", "outage_until_s", "fails-soon", "fail"),
+        ("volume", "outage_until_s", "5xx", "unknown"),
+        ("volume", "outage_until_s", "good", "pass"),
+    ],
+)
+async def test_an_outage_that_is_under_way_neither_excuses_nor_fails_a_release(
+    shape, outage, kind, verdict
+):
+    async with site() as running:
+        await running.up(*application(1, "good", shape, 1))
+        await running.up(*application(2, "good", shape, 1), until="done")
+        setattr(running, outage, running.now_s + 45)
+        await asyncio.sleep(10)
+        release = await running.up(*application(3, kind, shape, 1), until="done")
+        assert release.verdict == verdict
+
+
+async def test_the_cluster_keeps_the_images_that_a_revert_returns_to():
+    def pinned(version):
+        specs = stack_of((version, "good"), GOOD)
+        pin = ImagePin(tag="web", digest=f"sha256:{str(version) * 64}")
+        task = specs[0]["TaskGroups"][0]["Tasks"][0]
+        task |= {"Driver": "docker", "Meta": {PIN_KEY: pin.encode()}}
+        task["Config"]["image"] = "web"
+        return specs
+
+    async with site() as running:
+        node = running.app.node
+        await node.register(
+            drivers=node.node.drivers | {"docker": node.node.drivers["mock_driver"]},
+            attributes=node.node.attributes | {"driver.docker": "1"},
+        )
+        for version in (1, 2, 3, 4):
+            await running.up(*pinned(version))
+        assert verdicts(running)[:3] == ["pass", "unknown", "unknown"]
+        leader = await running.app.world.has_leader()
+        wanted = wanted_origins(running.app.world.state, leader.server.services.keyring)
+        assert {reference[-1] for _, reference in wanted} == {"1", "3", "4"}
 
 
 @pytest.mark.parametrize("outage", ["none", "form", "site"])

@@ -49,6 +49,8 @@ class Symptom(NamedTuple):
     """It has gone on for long enough to act on."""
     path: str | None = None
     """A URL or a path whose requests have all been failing, if there is one."""
+    is_older: bool = False
+    """It began before the release, so only an experiment can show that the release keeps it going."""
 
 
 @dataclass(slots=True)
@@ -75,6 +77,7 @@ class Symptoms:
         self._traffic = baseline.traffic
         self._working = {path for entry in self._traffic.values() for path in entry.working_paths}
         self._excused = {path for entry in self._traffic.values() for path in entry.failing_paths}
+        self._outages = set(baseline.outages or ())
         self._urls_since_s: dict[str, float] = {}
         self._url_scores: dict[str, float] = {}
         self._streaks: dict[str, _Run] = {}
@@ -96,8 +99,10 @@ class Symptoms:
         flaky = (url for url, score in self._url_scores.items() if score >= _FLAKY_SCORE)
         symptoms += (Symptom(f"{url} worked before, but failed again and again") for url in flaky)
         symptoms += (Symptom(f'"{job}" had no healthy instance') for job in observation.unhealthy)
-        if (worst := max(symptoms, key=lambda symptom: symptom.is_lasting, default=None)) is None:
+        if not symptoms:
             return None
+        symptoms = [entry._replace(is_older=entry.path in self._outages) for entry in symptoms]
+        worst = max(symptoms, key=lambda symptom: (symptom.is_lasting, not symptom.is_older))
         broken = (path for path, run in self._streaks.items() if run.requests >= _STREAK_REQUESTS)
         return worst if worst.path else worst._replace(path=next(broken, None))
 
@@ -106,7 +111,7 @@ class Symptoms:
         for tally in tallies:
             if tally.path in succeeded:
                 self._streaks.pop(tally.path, None)
-            elif tally.path and tally.path not in self._excused:
+            elif tally.path in self._outages or (tally.path and tally.path not in self._excused):
                 self._streaks.setdefault(tally.path, _Run(now_s)).add(tally, now_s)
             if tally.path not in self._excused:
                 self._intervals.setdefault(tally.service, _Run(now_s)).add(tally, now_s)

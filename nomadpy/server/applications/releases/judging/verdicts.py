@@ -168,7 +168,7 @@ class _Watch:
             return self._continue(self._experiment, observation, symptom)
         elif symptom and symptom.is_lasting:
             if observation.control == "impossible":
-                return symptom.text
+                return None if symptom.is_older else symptom.text
             if symptom.path == self._helped_path and self._now_s < self._helped_until_s:
                 return f"{symptom.text}, and it worked only while an old instance ran too"
             if self._now_s >= self._retry_s and observation.control != "needless":

@@ -5,13 +5,16 @@ import statistics
 from collections import defaultdict
 from collections.abc import Sequence
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from nomadpy.feature_state.releases.releases import of_stack
 from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.jobspec.children import is_parent
 from nomadpy.models.jobs import health as states
 from nomadpy.models.jobs.job import DATABASE_META, Job
 from nomadpy.models.network.requests import LoggedRequest
+from nomadpy.models.stacks.observations import OBSERVATIONS_FORMAT
 from nomadpy.models.stacks.release import Baseline, StoredRelease, TrafficBaseline
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.judging.statuses import is_error
@@ -84,6 +87,13 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
     )
 
 
+def broken_paths(baseline: Baseline, requests: Sequence[LoggedRequest]) -> list[str]:
+    """Return the failing paths that some of these requests have succeeded on."""
+    worked = {path_name_of(request) for request in requests if request.status < 400}
+    failing = {path for entry in baseline.traffic.values() for path in entry.failing_paths}
+    return sorted(failing & worked)
+
+
 def stricter(own: TrafficBaseline, earlier: TrafficBaseline) -> TrafficBaseline:
     """Return a baseline that expects whatever works in either."""
     medians_ms = dict(list((own.medians_ms | earlier.medians_ms).items())[-2 * _MAX_PATHS :])
@@ -103,6 +113,7 @@ async def _measure(services: Services, row: StoredRelease, jobs: Sequence[Job]) 
     changed = {step.job_id for step in release.services if step.changed}
     # A request to a service that is down would wait for it, and so delay its repair.
     serving = [job for job in jobs if is_serving(state, job.namespace, job.id)]
+    down = [job for job in jobs if not is_serving(state, job.namespace, job.id)]
     updated = [job for job in serving if job.id in changed]
     routed = sorted({route.service for route in nodes.routes(jobs)})
     since_s = release.submit_time // SECOND - _BASELINE_S
@@ -145,7 +156,20 @@ async def _measure(services: Services, row: StoredRelease, jobs: Sequence[Job]) 
         subject = f"{failing[0]} and other URLs were" if len(failing) > 1 else f"{failing[0]} was"
         note = f"{subject} failing before this rollback, and may still be. To check, run `nomadpy traffic`."
         row = row.updated(notes=(*release.notes, note))
+    elif not release.rollback_to and state.log_format() >= OBSERVATIONS_FORMAT:
+        # An outage that is under way must not excuse a release that breaks the same requests.
+        urls = _lost_urls(row, state, [*failing, *nodes.urls(down)])
+        row = row.updated(checked_urls=(*row.release.checked_urls, *urls))
+        outages = (*urls, *broken_paths(baseline, listed.requests))
+        baseline = replace(baseline, outages=outages or UNSET)
     return replace(row, baseline=baseline, trials=trials)
+
+
+def _lost_urls(row: StoredRelease, state: Snapshot, suspects: Sequence[str]) -> list[str]:
+    """Return the suspects that do not work now, but were checked for an earlier release."""
+    earlier = of_stack(state, row.release.namespace, row.release.stack)
+    worked = {url for other in earlier for url in other.release.checked_urls}
+    return sorted(worked.intersection(suspects).difference(row.release.checked_urls))
 
 
 def _inherit(row: StoredRelease, earlier: StoredRelease) -> StoredRelease:
@@ -159,6 +183,8 @@ def _inherit(row: StoredRelease, earlier: StoredRelease) -> StoredRelease:
         traffic=own.traffic
         | {name: stricter(own.traffic.get(name, old), old) for name, old in before.traffic.items()},
         served_urls=union(own.served_urls, before.served_urls),
+        # What the earlier release may have broken is no outage.
+        outages=before.outages,
         steady_jobs=union(own.steady_jobs, [job for job in before.steady_jobs if job in included]),
         bystanders=own.bystanders if own != Baseline() else before.bystanders,
     )
