@@ -9,7 +9,7 @@ from nomadpy.models.jobs.job import Job, JobSubmission
 from nomadpy.models.nodes.host_volume import HostVolume
 from nomadpy.models.nodes.node import DrainSpec
 from nomadpy.models.scheduling.what_if import AddedNodes
-from nomadpy.models.stacks.release import ReleaseOrigin
+from nomadpy.models.stacks.release import ReleaseOrigin, StackRevision
 
 
 class JobRegisterRequest(Wire, frozen=True, kw_only=True):
@@ -287,7 +287,8 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     Jobs are in dependency order. The jobs of each of the UpdateGroups update one at a time. A DryRun only admits the jobs, as
     if those in Removed were gone. With IgnoreRequests, server errors do not fail the release. With RollbackTo, the jobs that
     others need to complete are scaled to zero unless RunMigrations is set. Without Jobs, the release records the
-    stack's jobs as they are. Jobs in other regions become a release there.
+    stack's jobs as they are. Jobs in other regions become a release there. With Expected, the release is rejected if the
+    stack has changed since that revision.
     """
 
     stack: str = ""
@@ -299,6 +300,14 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     ignore_requests: bool = False
     dry_run: bool = False
     removed: list[str] | None = None
+    expected: StackRevision | None = None
+
+
+class StackSecretsRequest(Wire, frozen=True, kw_only=True):
+    """The body of PUT /v1/stacks/secrets/match and /v1/stacks/secrets/store."""
+
+    path: str = ""
+    items: dict[str, str] | None = None
 
 
 class ServiceCount(Wire, frozen=True, kw_only=True):

@@ -30,7 +30,14 @@ _DEAD_HOST_S = 12
 _PIPELINE_TIMEOUT_S = 5.0
 _READ_AHEAD_MAX_AGE_S = 2.0
 _SMALL_BODY_BYTES = 32 << 10
-_READ_ONLY_PUTS = ("/v1/search", "/v1/validate/", "/v1/jobs/parse", "/v1/jobs/statuses")
+_READ_ONLY_PUTS = (
+    "/v1/search",
+    "/v1/validate/",
+    "/v1/jobs/parse",
+    "/v1/jobs/statuses",
+    "/v1/stacks/secrets/match",
+    "/v1/images/lookup",
+)
 _MAX_SOCKET_PATH_BYTES = 107
 _TLS_CLOSED = ("SSLEOFError", "SSLZeroReturnError")
 _IN_TARGETS = "%/?&=:@!$'()*+,;~[]"

@@ -21,6 +21,7 @@ _FORMER_TEXT = {
     "over-quota": "does not fit into quota",
     "rehearsal": "is a rehearsal",
     "stale-index": "^Enforcing job modify index",
+    "stale-plan": "has changed since this plan",
     "unsupported": "is not served by this node",
     "volume-in-use": "is in use by allocation",
 }

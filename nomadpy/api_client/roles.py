@@ -14,6 +14,51 @@ namespace NAME {
 
 node { policy = "read" }
 """,
+    "planner": """\
+namespace NAME {
+  policy       = "read"
+  capabilities = ["plan-job"]
+
+  variables {
+    path "nomad/jobs/*" { capabilities = ["list"] }
+    path "nomad/jobs/~stack-*" { capabilities = ["list", "read"] }
+  }
+}
+
+node { policy = "read" }
+""",
+    "on-call": """\
+namespace NAME {
+  policy       = "read"
+  capabilities = ["read-logs", "alloc-lifecycle", "scale-job", "revert-job"]
+
+  variables {
+    path "nomad/jobs/*" { capabilities = ["list"] }
+    path "nomad/jobs/~stack-*" { capabilities = ["list", "read", "write", "destroy"] }
+  }
+}
+
+node { policy = "read" }
+""",
+    "ci": """\
+namespace NAME {
+  policy       = "read"
+  capabilities = ["submit-job", "read-logs", "host-volume-create", "csi-mount-volume", "csi-write-volume"]
+
+  variables {
+    path "nomad/jobs/*" { capabilities = ["list", "write", "destroy"] }
+    path "nomad/jobs/~env-*" { capabilities = ["list"] }
+    path "nomad/jobs/~env-*/~files" { capabilities = ["list", "write", "destroy"] }
+    path "nomad/jobs/~stack-*" { capabilities = ["list", "read", "write", "destroy"] }
+    path "nomad/jobs/~preview-*" { capabilities = ["list", "read", "write", "destroy"] }
+    path "nomad/jobs/~restore-*" { capabilities = ["list", "read"] }
+  }
+}
+
+host_volume "*" { policy = "write" }
+node { policy = "read" }
+plugin { policy = "read" }
+""",
     "deployer": """\
 namespace NAME {
   policy = "write"

@@ -4,8 +4,10 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-NOT_STORED = "\0"
-"""Stands for the value of a variable that was set. No real value contains a null character."""
+from nomadpy.models.stacks.secret_references import UNKNOWN
+
+NOT_STORED = UNKNOWN
+"""Stands for the value of a variable that was set."""
 
 
 class ServiceInputs(msgspec.Struct, omit_defaults=True):

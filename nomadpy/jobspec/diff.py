@@ -30,7 +30,7 @@ Flat = dict[str, str]
 # Fields that change on every registration, or that the user does not write.
 _IGNORED_JOB_FIELDS = frozenset(
     "ID Status StatusDescription Version Stable CreateIndex ModifyIndex JobModifyIndex Update SubmitTime NomadTokenID "
-    "VersionTag Payload".split()
+    "VersionTag ManualChange Payload".split()
 )
 
 

@@ -80,6 +80,7 @@ def without_bookkeeping(job: Job) -> Job:
         modify_index=0,
         job_modify_index=0,
         version_tag=None,
+        manual_change=None,
         task_groups=[
             replace(group, scaling=replace(group.scaling, id="", create_index=0, modify_index=0))
             if group.scaling is not None

@@ -34,7 +34,7 @@ class Jobs(Kind):
     key, namespaced = "ID", True
     not_copied = (
         *("Status", "StatusDescription", "Stable", "Version", "VersionTag", "SubmitTime"),
-        *("JobModifyIndex", "NomadTokenID", "ConsulToken", "VaultToken"),
+        *("JobModifyIndex", "NomadTokenID", "ManualChange", "ConsulToken", "VaultToken"),
     )
 
     def rows(self, namespace: str) -> list[Json]:

@@ -4,6 +4,7 @@
 cluster. Both find a job wherever it is nested, as in an allocation, a release or an event.
 """
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -58,6 +59,12 @@ _PUBLIC_OPTIONS = frozenset(
 _MOUNT_OPTIONS = ("mount", "mounts", "image_mount")
 _PUBLIC_IN_MOUNTS = ("type", "source", "target", "image", "file")
 
+_ONLY_REFERENCES = re.compile(
+    r"(\$\{secret\.imported\.\w+\})+"
+    r"|\{\{ with nomadVar `nomad/jobs/[\w~/-]+` \}\}\{\{ \(index \. `\w+`\)\.Value( \| base64Decode)? \}\}\{\{ end \}\}"
+)
+"""What a converted job has in place of a secret. It names a variable, which a plan needs to know."""
+
 _OWN_KEY_PREFIX = "nomadpy_"
 """Starts the metadata that says what a job is, such as a member of a stack."""
 _OWN_DIGESTS = ("nomadpy_pre_start", "nomadpy_template_hash")
@@ -104,7 +111,8 @@ class JobRedactor:
         if type(value) in (list, tuple):
             return type(value)(self._value(item, is_secret=is_secret) for item in value)
         if is_secret and isinstance(value, str):
-            return value and self.placeholder(value)
+            is_public = not value or _ONLY_REFERENCES.fullmatch(value)
+            return value if is_public else self.placeholder(value)
         if is_secret and isinstance(value, bytes):
             return b""
         return value

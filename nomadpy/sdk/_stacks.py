@@ -89,7 +89,7 @@ def deploy(
             client,
             state,
             plan.checked.stack,
-            plan.scope._replace(lock=lock, ignore_requests=ignore_requests),
+            plan.scope._replace(lock=lock, ignore_requests=ignore_requests, expected=plan.revision),
         )
         plan.verify(client.settings, allow_data_loss=allow_data_loss)
         current_scope().sleep(0)

@@ -1,5 +1,6 @@
 """Apply and remove stacks. All possible validation happens before the first write."""
 
+import copy
 import dataclasses
 import shlex
 from collections.abc import Callable, Collection, Sequence
@@ -12,7 +13,7 @@ from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.nodes import list_nodes
-from nomadpy.api_client.routes.variables import read_items, read_variable, write_items
+from nomadpy.api_client.routes.variables import write_items
 from nomadpy.api_client.views import view, views
 from nomadpy.api_client.volume_replicas import describe_policy, replication_status, set_replication
 from nomadpy.api_client.volumes import default_pool, finish_creation, wait_until_offered
@@ -32,7 +33,11 @@ from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
 from nomadpy.stacks.jobs import listed_jobs, stack_name
 from nomadpy.stacks.release_files import release_variables
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
-from nomadpy.stacks.requests import Row, create_namespace, host_volumes, job_versions
+from nomadpy.stacks.requests import Row, create_namespace, host_volumes, job_versions, tasks_of
+from nomadpy.stacks.secrets import read_secret, secret_items, store_secret
+
+PENDING_DIGEST = f"sha256:{'0' * 64}"
+"""Stands for the digest of files that a read-only plan has not uploaded."""
 
 Report = Callable[[ProgressEvent], object]
 Preview = Callable[[list[tuple[JobText, Row]]], None]
@@ -64,8 +69,13 @@ class Applied(NamedTuple):
         for text in combined_warnings((job_id, row.warnings) for job_id, row in responses):
             if not any(f'volume "{name}{end}' in text for name in self.superseded for end in '"/'):
                 warn(text)
-        for job_id in map(one_line, self.obsolete):
-            warn(f'Job "{job_id}" is no longer defined in the files. Use -prune to remove it.')
+        for job_id in self.obsolete:
+            warn(obsolete_note(job_id))
+
+
+def obsolete_note(job_id: str) -> str:
+    """Describe a job that keeps running although its stack's files have dropped it."""
+    return one_line(f'Job "{job_id}" is no longer defined in the files. Use -prune to remove it.')
 
 
 class CheckedStack(NamedTuple):
@@ -102,7 +112,7 @@ def check_stack(
         left_over = _left_over(stack, views(JobListStub, present))
         remaining = [job for job in left_over if (job.parent_id or job.id) not in keep]
         pruned = remaining if prune else []
-        _check_secrets(client, stack, new)
+        check_secrets(client, stack)
         check_nodes(client, stack, lambda text: report(ProgressEvent(text)))
         warn_of_short_grace(client, stack)
         plans = [
@@ -226,7 +236,7 @@ def _imported_variables(client: Client, stub: JobListStub) -> list[str]:
         path = Variables(stub.namespace, stub.id, group.name).imported_path
         if path in msgspec.json.encode(group.tasks).decode():
             paths.add(path)
-    if read_variable(client, inputs_path(stub.id), stub.namespace, optional=True):
+    if read_secret(client, inputs_path(stub.id), stub.namespace, optional=True):
         paths.add(inputs_path(stub.id))
     return sorted(paths)
 
@@ -245,12 +255,16 @@ def _left_over(stack: Stack, present: list[JobListStub]) -> list[JobListStub]:
     return [job for job in stack_jobs if (job.namespace, job.parent_id or job.id) not in desired]
 
 
-def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> None:
+def check_secrets(client: Client, stack: Stack) -> None:
+    """Raise CliError if the files refer to secrets that they do not define, and that the cluster lacks."""
     commands = []
     for variable in (variable for variable in stack.variables if variable.supplied):
-        stored = read_items(client, variable.supplied_path, variable.namespace)
+        stored = secret_items(client, variable.supplied_path, variable.namespace)
         if not variable.supplied <= set(stored):
-            if variable.namespace in new_namespaces:
+            if (
+                find(client, f"/v1/namespace/{escaped(variable.namespace)}", variable.namespace)
+                is None
+            ):
                 commands.append(f"nomadpy namespace apply {shlex.quote(variable.namespace)}")
             missing = dataclasses.replace(variable, supplied=variable.supplied - set(stored))
             commands.append(supply_command(missing))
@@ -262,8 +276,29 @@ def _check_secrets(client: Client, stack: Stack, new_namespaces: list[str]) -> N
         raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
 
 
+def has_pending_uploads(job: Row) -> bool:
+    """Whether a job mounts files that are not in the cluster yet."""
+    return any(
+        PENDING_DIGEST in str((task.get("Config") or {}).get("image_mount"))
+        for _, task in tasks_of(job)
+    )
+
+
+def _without_pending_uploads(job: Row) -> Row:
+    """The servers do not plan a job whose images they lack."""
+    if not has_pending_uploads(job):
+        return job
+    job = copy.deepcopy(job)
+    for config in (task["Config"] for _, task in tasks_of(job)):
+        if blocks := [
+            row for row in config.pop("image_mount", ()) if PENDING_DIGEST not in row["image"]
+        ]:
+            config["image_mount"] = blocks
+    return job
+
+
 def _plan_request(job: JobText) -> Read:
-    body = {"Job": job.job, "Diff": True}
+    body = {"Job": _without_pending_uploads(job.job), "Diff": True}
     return Read(f"/v1/job/{escaped(job.id)}/plan", {"namespace": job.namespace}, body)
 
 
@@ -290,7 +325,7 @@ def _prepare(client: Client, stack: Stack, new_namespaces: Sequence[str], report
         _create_csi_volume(client, needed, report)
     for variable in stack.variables:
         if variable.imported:
-            write_items(client, variable.imported_path, variable.imported, variable.namespace)
+            store_secret(client, variable.imported_path, variable.imported, variable.namespace)
             report(
                 ProgressEvent(
                     f'Stored variable "{variable.imported_path}"',

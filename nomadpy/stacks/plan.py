@@ -2,7 +2,7 @@
 
 import functools
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
@@ -25,10 +25,11 @@ from nomadpy.models.jobs.health import SUCCEEDED
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.replies import JobPlanResponse
-from nomadpy.models.stacks.release import ReleaseOrigin
+from nomadpy.models.stacks.release import ReleaseOrigin, StackRevision
+from nomadpy.models.user_secrets import JobRedactor
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line
-from nomadpy.stacks.apply import CheckedStack, check_stack
+from nomadpy.stacks.apply import CheckedStack, check_stack, has_pending_uploads, obsolete_note
 from nomadpy.stacks.building.seeded_volumes import holds_only_local_files
 from nomadpy.stacks.data_changes import (
     Detached,
@@ -44,6 +45,7 @@ from nomadpy.stacks.data_changes import (
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.jobs import stack_jobs, task_names
 from nomadpy.stacks.lock import DeployLock
+from nomadpy.stacks.planning.drift import Drift, find_drift
 from nomadpy.stacks.record import has_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.releases.forecast import RevertForecast, forecast_revert
@@ -68,7 +70,7 @@ _HIDDEN = (
 )
 
 
-Action = Literal["create", "update", "restart", "run again", "unchanged", "remove"]
+Action = Literal["create", "update", "restart", "rebuild", "run again", "unchanged", "remove"]
 Loss = Detached | Discarded
 
 
@@ -88,6 +90,22 @@ class Scope(NamedTuple):
     ignore_requests: bool = False
     runs_migrations: bool = False
     """Whether a rollback runs the old migrations."""
+    is_read_only: bool = False
+    """See `Sources.is_read_only`."""
+    unbuilt: Collection[str] = ()
+    """The jobs of a read-only plan whose images a deployment would build or look up, with an unknown result."""
+    uninspected: Collection[str] = ()
+    """The tasks of a read-only plan whose VOLUME paths are unknown."""
+    builds: Mapping[str, str] = frozendict()
+    """What to add to `Record.builds`."""
+    image_volumes: Mapping[str, Sequence[str]] = frozendict()
+    """The VOLUME paths of each task's image."""
+    variable_indexes: Mapping[str, int] = frozendict()
+    """See `StackRevision.variables`."""
+    is_stored: Callable[[str, str | None], bool] = lambda _name, _value: False
+    """Whether a variable has the value that the cluster stores for the stack."""
+    expected: StackRevision | None = None
+    """The servers reject the release unless the stack is at this revision."""
 
     def removed(self, state: StackState, stack: Stack) -> list[str]:
         """Return the IDs of the jobs to remove."""
@@ -130,6 +148,29 @@ class StackPlan:
     superseded: frozenset[str] = frozenset()
     """The volumes that give way to another version of their local files, and that no service has written to."""
     is_partly_restored: bool = False
+    drift: Sequence[Drift] = ()
+
+    @property
+    def revision(self) -> StackRevision:
+        """The state of the stack that this plan was computed from."""
+        releases = self.state.history.releases
+        return StackRevision(
+            jobs={job.id: job.job_modify_index for job in self.state.specs},
+            variables=dict(self.scope.variable_indexes),
+            release=releases[-1].number if releases else 0,
+        )
+
+    def expecting(self, revision: StackRevision) -> StackPlan:
+        """Return a plan that the servers apply only if the stack is at this revision."""
+        return replace(self, scope=self.scope._replace(expected=revision))
+
+    def describe_drift(self) -> list[str]:
+        """Return a line for each manual change, and for each service that is no longer in the files."""
+        lines = [f"Drift: {drift}" for drift in self.drift]
+        lines += map(obsolete_note, self.checked.obsolete)
+        if any(drift.is_kept for drift in self.drift):
+            lines.append("To make the cluster match the files, use -reconcile.")
+        return lines
 
     @property
     def changed(self) -> bool:
@@ -188,7 +229,9 @@ class StackPlan:
             details += self.forecast.notes(change.job, change.action)
             lines.append(f"  {change.job}: {change.action}")
             lines += [f"    {line}" for line in details if line.strip()]
-        return each_line([*lines, *self.describe_order(), *self.forecast.summary()])
+        return each_line(
+            [*lines, *self.describe_order(), *self.forecast.summary(), *self.describe_drift()]
+        )
 
     def verify(self, settings: Settings, *, allow_data_loss: bool) -> None:
         """Raise CliError if the plan must not be applied. settings: for the commands that the error suggests."""
@@ -355,10 +398,17 @@ def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) ->
     )
     data = inspect_data(client, state, checked, scope)
     plan = make_plan(state, checked, scope, data, SystemClock.now_ns())
+    if not scope.rollback_to:
+        actions = {change.job: change.action for change in plan.changes}
+        plan = replace(plan, drift=find_drift(client, state, checked, actions, scope.scaled or {}))
     is_stopped = any(job.stop for job in state.specs)
     if is_stopped and has_unfinished_restore(client, state.namespace, state.name):
         plan = replace(plan, is_partly_restored=True)
-    if scope.rollback_to or not any(change.action == "update" for change in plan.changes):
+    if (
+        scope.rollback_to
+        or scope.is_read_only
+        or not any(change.action == "update" for change in plan.changes)
+    ):
         return plan
     return replace(plan, forecast=forecast_revert(client, state.namespace, checked))
 
@@ -372,7 +422,7 @@ def inspect_data(
     for job, plan in checked.plans:
         if old := state.jobs.get(job.id):
             data.files[job.id] = changed_files(client, old, job.job, unsaved)
-            if not plan or replaces_allocations(plan):
+            if not plan or replaces_allocations(plan) or job.id in scope.unbuilt:
                 data.discarded.extend(
                     discarded(client, state, old, stack.storage, view(Job, job.job))
                 )
@@ -440,6 +490,11 @@ def make_plan(
         action = _action(old, diff, files)
         if action == "run again" and (not scope.reruns or job.id in data.succeeded_steps):
             action = "unchanged"
+        is_unchanged = action in ("unchanged", "run again")
+        if is_unchanged and has_pending_uploads(job.job):
+            action = "update"
+        elif is_unchanged and job.id in scope.unbuilt:
+            action = "rebuild"
         targets = {target for mounts in mounts_of(new).values() for target in mounts}
         files = [file for file in files if file.action != "removed" or file.target not in targets]
         notes = [
@@ -447,10 +502,20 @@ def make_plan(
             *map(str, files),
             *_changed_uploads(old, new, data.superseded),
         ]
+        if job.id in scope.unbuilt and old.id:
+            notes.append("image: may change, because the deployment builds it or looks it up")
+        if not task_names(new).isdisjoint(scope.uninspected):
+            notes.append(
+                "gets a volume for each VOLUME path of its image, which this plan has not inspected"
+            )
         notes += schedule_notes(old, job.job, now_ns) if now_ns else ()
         notes += _new_volumes(new, checked.stack.storage)
         notes += overlap_notes(new) if action in ("create", "update") else ()
-        diff = view(JobDiff, _masked(plan["Diff"])) if action == "update" else None
+        diff = (
+            view(JobDiff, _masked(plan["Diff"], _secret_texts(old, new)))
+            if action == "update"
+            else None
+        )
         left = [loss for loss in left_behind(state, new) if _volume_of(loss) not in data.superseded]
         changes.append(JobChange(job.id, action, [*losses(old, new), *left], notes, diff))
     removed = (deployed[job_id] for job_id in scope.removed(state, checked.stack))
@@ -503,18 +568,36 @@ def _changed_uploads(old: Job, new: Job, superseded: Collection[str]) -> list[st
     ]
 
 
-def _masked(part: Any) -> Any:
-    """Return a diff without the values that often come from a file of secrets, such as `.env`."""
+def _secret_texts(*jobs: Job) -> set[str]:
+    """Return the values in the jobs that a viewer cannot see."""
+    return set(_texts(msgspec.to_builtins(jobs))) - set(
+        _texts(msgspec.to_builtins(JobRedactor().redact(jobs)))
+    )
+
+
+def _texts(document: Any) -> Iterator[str]:
+    if isinstance(document, str):
+        yield document
+    elif isinstance(document, dict | list | tuple):
+        for part in document.values() if isinstance(document, dict) else document:
+            yield from _texts(part)
+
+
+def _masked(part: Any, secrets: Collection[str]) -> Any:
+    """Return a diff without the secrets, or any value that often comes from a file of secrets such as `.env`."""
     if isinstance(part, list):
         return [
-            _masked(item) for item in part if not (_only_changes_variable(item) or _is_pin(item))
+            _masked(item, secrets)
+            for item in part
+            if not (_only_changes_variable(item) or _is_pin(item))
         ]
     if not isinstance(part, dict):
         return part
     name = str(part.get("Name")).lower()
-    if name.startswith(_HIDDEN) or (name.startswith("image_mount") and "key" in name):
+    is_secret = any(part.get(key) in secrets for key in ("Old", "New"))
+    if is_secret or name.startswith(_HIDDEN) or (name.startswith("image_mount") and "key" in name):
         return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
-    return {key: _masked(value) for key, value in part.items()}
+    return {key: _masked(value, secrets) for key, value in part.items()}
 
 
 def _is_pin(part: Any) -> bool:

@@ -79,6 +79,8 @@ class Record(msgspec.Struct, omit_defaults=True):
     left_readers: dict[str, list[DataMount]] = {}
     """By job, the read-only mounts of the volumes that `down` left behind, which an export needs."""
     baselines: dict[str, str] = {}
+    builds: dict[str, str] = {}
+    """For recent uploads, the fingerprint of what each was built from."""
     unverified: set[str] = set()
     """The volumes that gave way to edited files, until a deployment has seen that their last instances wrote nothing."""
 

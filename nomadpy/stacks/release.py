@@ -48,6 +48,7 @@ from nomadpy.stacks.stopping import await_migrations, stop_in_order
 from nomadpy.stacks.stored_inputs import JobInputs, save_inputs, save_project
 
 _MAX_FINDINGS = 200
+_MAX_BUILDS = 100
 
 
 class Deployer:
@@ -75,6 +76,8 @@ class Deployer:
     )
     def submit(self, *, allow_data_loss: bool = False) -> Applied:
         """Verify the plan, create and seed its volumes, register its jobs, and record the release."""
+        if self.plan.scope.is_read_only:
+            raise CliError("A read-only plan cannot be applied, because its images were not built.")
         self.plan.verify(self._client.settings, allow_data_loss=allow_data_loss)
         self._allows_data_loss = allow_data_loss
         self._check_late_writes(self._unverified, "No changes were made, because the services lack")
@@ -82,7 +85,7 @@ class Deployer:
             warn_of_empty_volumes(self._client, self._state)
         prefetch_images(self._client, self.plan)
         seeds = self._stack.storage and self._stack.storage.seeds
-        if self._state.jobs and (self._removed or seeds):
+        if self.plan.scope.expected or (self._state.jobs and (self._removed or seeds)):
             submission.admit(self._client, self.plan)
         if lock := self.plan.scope.lock:
             changed = {change.job for change in self.plan.changes if change.action != "unchanged"}
@@ -276,6 +279,10 @@ class Deployer:
                 record.written_mounts.pop(job_id, None)
                 record.without_inputs.discard(job_id)
             self._record_definitions(record, only_new=True)
+            builds = self.plan.scope.builds
+            earlier = [pair for pair in record.builds.items() if pair[0] not in builds]
+            current = [pair for pair in builds.items() if pair[1]]
+            record.builds = dict([*earlier, *current][-_MAX_BUILDS:])
             if self.plan.scope.scaled is not None:
                 record.scaled = self.plan.scope.scaled
             if self._stack.storage:

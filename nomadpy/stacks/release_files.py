@@ -19,7 +19,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
 from nomadpy.api_client.routes.jobs import job_stubs
 from nomadpy.api_client.routes.lookups import readable
-from nomadpy.api_client.routes.variables import read_items, read_variable, write_items
+from nomadpy.api_client.routes.variables import read_items, write_items
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JOB_FILE_KEY, JobText, Stack
 from nomadpy.importers.jobs.tasks import Variables
@@ -28,8 +28,10 @@ from nomadpy.models.access.variable import Variable
 from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.stacks.secret_references import UNKNOWN
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
+from nomadpy.stacks.secrets import read_secret, secret_items
 
 _TEMPLATE = re.compile(r"\{\{ with nomadVar `([^`]+)` \}\}\{\{ \(index \. `([^`]+)`\)")
 _VALUE = re.compile(r"\$\{secret\.imported\.((env|entrypoint|command|healthcheck)_\w+)\}")
@@ -129,28 +131,38 @@ def changed_files(
     old, new = view(Job, old), view(Job, new)
     before, after = _imported_files(old), _imported_files(new)
     stored: dict[str, dict[str, str]] = {}
+    unsaved = unsaved or {}
+    if (
+        before == after
+        and imported_paths(old) == imported_paths(new)
+        and not unsaved.keys() & imported_paths(new)
+    ):
+        return []
+    candidates = {k: v for path in imported_paths(new) for k, v in unsaved.get(path, {}).items()}
     for path in dict.fromkeys([*imported_paths(old), *imported_paths(new)]):
-        stored[path] = read_items(client, path, old.namespace, optional=True)
-    planned = stored | (unsaved or {})
+        stored[path] = secret_items(client, path, old.namespace, candidates, optional=True)
+    planned = stored | unsaved
     changes = []
     for mount in sorted(before | after):
         path, item = (before | after)[mount]
         if mount in before and mount in after:
             values = stored[before[mount][0]].get(before[mount][1]), planned[path].get(item)
-            if values[0] == values[1] and (values[0] is not None or before[mount] == after[mount]):
+            is_known = None not in values and values[1] != UNKNOWN
+            if values[0] == values[1] and (is_known or before[mount] == after[mount]):
                 continue
-            action = "unknown" if None in values else "changed"
+            action = "changed" if is_known else "unknown"
         else:
             action = "added" if mount in after else "removed"
         changes.append(
             FileChange("file" if item.startswith("file_") else "secret", mount[1], action)
         )
     old_values, new_values = _hidden_values(old, stored), _hidden_values(new, planned)
-    return changes + [
-        FileChange("value of", name, "changed")
-        for task, name in sorted(old_values.keys() & new_values.keys())
-        if old_values[task, name] != new_values[task, name]
-    ]
+    for task, name in sorted(old_values.keys() & new_values.keys()):
+        if UNKNOWN in new_values[task, name]:
+            changes.append(FileChange("value of", name, "unknown"))
+        elif old_values[task, name] != new_values[task, name]:
+            changes.append(FileChange("value of", name, "changed"))
+    return changes
 
 
 def _hidden_values(
@@ -178,7 +190,7 @@ def edited_variables(client: Client, old: Job | Row, new: Job | Row) -> list[str
     """Return the release variables that someone has rewritten, and that `new` would stop using."""
     dropped = [path for path in imported_paths(old) if path not in imported_paths(new)]
     namespace = view(Job, old).namespace
-    variables = (read_variable(client, path, namespace, optional=True) for path in dropped)
+    variables = (read_secret(client, path, namespace, optional=True) for path in dropped)
     return [var.path for var in variables if var and var.modify_index != var.create_index]
 
 
@@ -228,7 +240,7 @@ def _choose(client: Client, requested: Variables, new_id: Callable[[], str]) -> 
     paths = [*(path for job in versions for path in imported_paths(job)), fresh.imported_path]
     for path in dict.fromkeys(paths):
         if RELEASE_SUFFIX.sub("", path) == requested.imported_path:
-            variable = read_variable(client, path, requested.namespace)
+            variable = read_secret(client, path, requested.namespace, requested.imported)
             if variable and variable.items == requested.imported:
                 suffix = path.removeprefix(requested.imported_path)
                 return dataclasses.replace(requested, suffix=suffix, imported={})

@@ -15,11 +15,12 @@ from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.service_inputs import NOT_STORED, ServiceInputs
 from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.stacks.history import MAX_RELEASES, Release, digest
-from nomadpy.models.stacks.variables import inputs_path, projects_path, variables_path
+from nomadpy.models.stacks.variables import INPUTS_ITEM, inputs_path, projects_path, variables_path
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.requests import Row, job_versions
+from nomadpy.stacks.secrets import secret_items, store_secret
 
-_ITEM = "inputs"
+_ITEM = INPUTS_ITEM
 _NAME = re.compile(r"[\w.\[\]-]+")
 _MAX_PROJECT_BYTES = 16 << 20
 
@@ -34,8 +35,8 @@ class _Version(msgspec.Struct):
 
 
 def read_variables(client: Client, namespace: str, path: str) -> dict[str, str]:
-    """Return a stack's variables, or none if the token cannot read them. Raises CliError."""
-    return read_items(client, path, namespace, optional=True)
+    """Return a stack's variables, references if the token can only list them, or else none. Raises CliError."""
+    return secret_items(client, path, namespace, optional=True)
 
 
 def change_variables(
@@ -88,9 +89,15 @@ def variable_states(client: Client, state: StackState) -> dict[str, str]:
     return {name: state_of(name, running[name]) for name in sorted(running)}
 
 
-def read_projects(client: Client, state: StackState) -> list[SavedProject]:
-    """Return the projects that a stack's releases were deployed from, oldest first. Raises CliError."""
-    if not (items := read_items(client, path := projects_path(state.name), state.namespace)):
+def read_projects(
+    client: Client, state: StackState, *, optional: bool = True
+) -> list[SavedProject]:
+    """Return the projects that a stack's releases were deployed from, oldest first. Raises CliError.
+
+    optional: return none if the token cannot read them.
+    """
+    path = projects_path(state.name)
+    if not (items := read_items(client, path, state.namespace, optional=optional)):
         return []
     try:
         packed = zlib.decompressobj().decompress(base64.b64decode(items[_ITEM]), _MAX_PROJECT_BYTES)
@@ -160,7 +167,7 @@ def save_inputs(client: Client, job: Row, tasks: JobInputs, job_digest: str = ""
     if not _fits(versions):
         new.tasks = _without_values(tasks)
     items = {_ITEM: msgspec.json.encode(versions).decode()}
-    write_items(client, inputs_path(job["ID"]), items, job["Namespace"])
+    store_secret(client, inputs_path(job["ID"]), items, job["Namespace"])
 
 
 def _versions(client: Client, job: Row) -> list[_Version]:

@@ -15,6 +15,7 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.redeploy import plan_pasted, plan_redeploy, running_compose_file
 from nomadpy.stacks.operations.scaling import scale_services
 from nomadpy.stacks.plan import StackPlan
+from nomadpy.stacks.planning.saved import PlanSeal, seal_of, sealed
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.reporting.plan_summary import describe_services
 from nomadpy.stacks.requests import Row
@@ -29,6 +30,8 @@ class _Form(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     env: str = ""
     prune: bool = False
     dry_run: bool = False
+    seals: list[PlanSeal] | None = None
+    """From the dry run that the user has confirmed."""
 
 
 def variables(client: Client, request: OperationRequest) -> Row:
@@ -51,7 +54,7 @@ def redeploy(client: Client, request: OperationRequest) -> Row:
     is_dry_run, pull = request.method == "GET", "pull" in request.query
     with _lock(client) as lock:
         plans = plan_redeploy(client, request.subject, pull=pull, lock=None if is_dry_run else lock)
-        return _apply(client, plans, is_dry_run=is_dry_run)
+        return _apply(client, plans, _form(request).seals, is_dry_run=is_dry_run)
 
 
 def compose(client: Client, request: OperationRequest) -> Row:
@@ -64,7 +67,7 @@ def compose(client: Client, request: OperationRequest) -> Row:
     with _lock(client) as lock:
         held = None if form.dry_run else lock
         plan = plan_pasted(client, name, form.compose, form.env, prune=form.prune, lock=held)
-        return _apply(client, [plan], is_dry_run=form.dry_run)
+        return _apply(client, [plan], form.seals, is_dry_run=form.dry_run)
 
 
 def restore(client: Client, request: OperationRequest) -> Row:
@@ -89,17 +92,35 @@ def restore(client: Client, request: OperationRequest) -> Row:
     return {"Parts": parts, "UndoTime": plan.progress.undo_ns}
 
 
-def _apply(client: Client, plans: Iterable[StackPlan], *, is_dry_run: bool) -> Row:
+def _apply(
+    client: Client, plans: Iterable[StackPlan], seals: list[PlanSeal] | None, *, is_dry_run: bool
+) -> Row:
     is_changed = False
-    for plan in plans:
+    new_seals = []
+    for position, proposed in enumerate(plans):
+        plan = proposed if seals is None else _confirmed(client, proposed, seals, position)
         client.report(describe_services(plan))
         plan.verify(client.settings, allow_data_loss=False)
         is_changed |= plan.changed
-        if not is_dry_run:
+        if is_dry_run:
+            new_seals.append(seal_of(plan))
+        else:
             deployer = Deployer(client, plan)
             deployer.submit().report_warnings(client.warn)
             deployer.finish(0, is_detached=True)
-    return {"Changed": is_changed}
+    return {"Changed": is_changed, "Seals": msgspec.to_builtins(new_seals)}
+
+
+def _confirmed(client: Client, plan: StackPlan, seals: list[PlanSeal], position: int) -> StackPlan:
+    """Raise CliError unless this is the plan that the user saw at this position."""
+    if position >= len(seals):
+        raise CliError("The stack has changed since this plan. Review it again.")
+    seal = seals[position]
+    if position:
+        # The earlier plans have changed the stack's jobs in the meantime.
+        own = msgspec.structs.replace(plan.revision, variables=seal.revision.variables)
+        seal = msgspec.structs.replace(seal, revision=own)
+    return sealed(client, plan, seal)
 
 
 def _lock(client: Client) -> DeployLock:

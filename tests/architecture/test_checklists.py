@@ -10,9 +10,10 @@ from nomadpy.models.jobs.job import Job
 from tests.fields.inventory import job_blocks
 from tests.support.docs.doc_blocks import ROOT
 
-JOB_FIELD_COUNT = 577
+JOB_FIELD_COUNT = 578
 NOT_IN_JOB_FILES = {
     "Job.done_indexes",
+    "Job.manual_change",
     "Job.run_inputs",
     "Job.traefik_default_rule",
     "Job.traefik_tags_version",

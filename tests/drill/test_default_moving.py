@@ -94,7 +94,7 @@ def test_the_application_moves_in_with_every_row_and_leaves_the_original(move):
         writer = Stream(move.write_under_compose, lambda: [server], 0.5)
         stack.callback(writer.stop)
         site.create_cluster()
-        advice = " ".join(site.nomadpy("up -dry-run").split())
+        advice = " ".join(site.nomadpy("up -dry-run -build").split())
         assert re.search(r"has data on h2: \S*/notes/uploads, .*notes_data", advice)
         assert "hold ports on h2: notes-web-1 (443, 8080)" in advice
         stop, up = re.search(r"run `([^`]+)` there, then `([^`]+)`", advice).groups()

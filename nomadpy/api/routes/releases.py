@@ -2,15 +2,15 @@
 
 from typing import Any
 
-from nomadpy.api.bodies import ReleaseJob, ReleaseRequest, ReleaseScaleRequest
+from nomadpy.api.bodies import ReleaseJob, ReleaseRequest, ReleaseScaleRequest, StackSecretsRequest
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
-from nomadpy.api.request import as_struct, raw_body, write_options
+from nomadpy.api.request import as_struct, body_of, raw_body, write_options
 from nomadpy.api.response import write_response
 from nomadpy.api.rpc_handlers import reader, writer
 from nomadpy.models import calls
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit
+from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit, SecretsRequest
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.rpc.methods import releases
 from nomadpy.runtime.errors import InvalidRequestError
@@ -32,6 +32,7 @@ async def _submit(api: Api, request: Request) -> Reply:
         ignore_requests=body.ignore_requests,
         dry_run=body.dry_run,
         removed=tuple(body.removed or ()),
+        expected=body.expected,
         options=options,
     )
     return await write_response(request, await api.caller.call(releases.SUBMIT, call))
@@ -72,7 +73,26 @@ async def _scale(api: Api, request: Request) -> Reply:
     return await write_response(request, await api.caller.call(releases.SCALE, call))
 
 
+async def _secrets_request(api: Api, request: Request) -> SecretsRequest:
+    body = await body_of(api, request, StackSecretsRequest)
+    return SecretsRequest(
+        path=body.path, items=body.items or {}, options=write_options(api, request)
+    )
+
+
+async def _match_secrets(api: Api, request: Request) -> Reply:
+    answer = await api.caller.call(releases.MATCH_SECRETS, await _secrets_request(api, request))
+    return await write_response(request, answer, index_header=False)
+
+
+async def _store_secrets(api: Api, request: Request) -> Reply:
+    answer = await api.caller.call(releases.STORE_SECRETS, await _secrets_request(api, request))
+    return await write_response(request, answer)
+
+
 ROUTES = [
+    Route("PUT POST", "/v1/stacks/secrets/match", _match_secrets),
+    Route("PUT POST", "/v1/stacks/secrets/store", _store_secrets),
     Route("GET", "/v1/stack/{name}", reader(releases.GET_STACK)),
     Route("DELETE", "/v1/stack/{name}", writer(releases.DELETE_STACK)),
     Route("GET", "/v1/releases", reader(releases.LIST, words=("stack",))),

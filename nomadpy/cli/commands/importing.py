@@ -260,6 +260,8 @@ def sources_of(call: Call, paths: list[str], name: str, services: Sequence[str] 
         strict=options.on("strict"),
         accept=options.many("accept"),
         prune=options.on("prune"),
+        reconcile=options.on("reconcile"),
+        keep_volumes=options.many("keep-volume"),
         attach_builds=True,
         build_host=options.text("build-host"),
         keep_missing=options.on("keep-missing"),

@@ -45,13 +45,22 @@ from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.release import Deployer
 from nomadpy.stacks.releases.monitoring import WatchMode, watch_mode
 
-_MONITOR = Flag(
+MONITOR = Flag(
     "monitor",
     "Wait for the release's verdict and for any revert, and fail unless it passes. That takes about 30 seconds, or up to "
     "three minutes while in doubt. Without a terminal, the default is to wait for the verdict. -monitor=false returns "
     "as soon as the release runs. Defaults to NOMADPY_MONITOR.",
 )
-_SELECTION_FLAGS = (
+RECONCILE = Flag(
+    "reconcile",
+    "Make the cluster match the files: prune, and also undo manual scaling. Autoscaled counts are kept.",
+)
+BUILD_HOST = text(
+    "build-host",
+    "Build with this machine's Docker, over SSH. Defaults to NOMADPY_BUILD_HOST.",
+    "user@host",
+)
+SELECTION_FLAGS = (
     many(
         "f",
         "A Compose file or job file. Can be repeated. Defaults to compose.yaml or docker-compose.yml "
@@ -84,7 +93,7 @@ _SELECTION_FLAGS = (
     "Compose files behave as they do in Docker Compose. In a job file, set a docker task's image to a "
     'directory, such as "." or "./web", to build it.',
     flags=(
-        *_SELECTION_FLAGS,
+        *SELECTION_FLAGS,
         *APPLYING,
         PULL,
         text("ttl", "How long a preview lasts after this deployment. Defaults to 72h.", "duration"),
@@ -94,17 +103,14 @@ _SELECTION_FLAGS = (
             "A database that its settings name must be listed itself. Can be repeated.",
             "destination",
         ),
-        text(
-            "build-host",
-            "Build with this machine's Docker, over SSH. Defaults to NOMADPY_BUILD_HOST.",
-            "user@host",
-        ),
+        BUILD_HOST,
+        RECONCILE,
         Flag(
             "dry-run",
-            "Build and upload the images, print the plan, and change no service or volume.",
+            "Print the plan, and change nothing. For other formats and an exit code, see `stack plan`.",
         ),
         Flag("d", "Accepted for Docker Compose. Services always run in the background."),
-        Flag("build", "Accepted for Docker Compose. Images are always built."),
+        Flag("build", "With -dry-run, build and upload the images. A deployment always does."),
         Flag(
             "wait",
             "Wait until the services are running and healthy. This is the default, and overrides -detach as in Docker Compose.",
@@ -113,7 +119,7 @@ _SELECTION_FLAGS = (
             "force-recreate",
             "Replace the containers of the named services, or of all, even if nothing has changed. Volumes and image pins are kept.",
         ),
-        _MONITOR,
+        MONITOR,
         Flag("no-deps", "Do not deploy the dependencies of the named services."),
         many(
             "reseed",
@@ -157,7 +163,7 @@ def up(call: Call) -> int:
     options, branch = call.options, call.options.text("preview")
     if options.on("wait"):
         options.given.pop("detach", None)
-    mode = _watch_mode(call)
+    mode = requested_watch(call)
     paths = application_files(options.many("f"))
     sources = sources_of(call, paths, options.text("name"), call.operands)
     show_preparation(call, sources.build_host)
@@ -168,8 +174,8 @@ def up(call: Call) -> int:
         raise UsageError("-allow-outside requires -preview")
     sources = dataclasses.replace(
         sources,
-        keep_volumes=options.many("keep-volume"),
-        # A dry run prepares a move: it uploads the images, and names the data to copy.
+        is_read_only=options.on("dry-run") and not options.on("build"),
+        # A dry run prepares a move, so it names the data to copy.
         start_empty=options.on("start-empty") or options.on("dry-run") or restores,
     )
     if options.on("dry-run"):
@@ -192,7 +198,7 @@ def up(call: Call) -> int:
             from nomadpy.restore.deleted_volumes import restore_deleted
 
             restore_deleted(call.client, sources, lock, options.text("restore-from"))
-        return _deploy(call, plan_project(call.client, sources, lock=lock), mode)
+        return deploy(call, plan_project(call.client, sources, lock=lock), mode)
 
 
 @command(
@@ -203,7 +209,7 @@ def up(call: Call) -> int:
         Flag("clear-missing", "Deploy without the variables that were unset."),
         Flag("dry-run", "Print the plan and exit."),
         DETACH,
-        _MONITOR,
+        MONITOR,
         IGNORE_REQUESTS,
         ALLOW_DATA_LOSS,
         *LOCKING,
@@ -215,7 +221,7 @@ def up(call: Call) -> int:
 @with_stack_screen
 def redeploy(call: Call) -> int:
     """Deploy a stack's saved project again."""
-    mode = _watch_mode(call)
+    mode = requested_watch(call)
     show_preparation(call)
     is_dry_run = call.options.on("dry-run")
     with deploy_lock(call) as lock:
@@ -227,7 +233,7 @@ def redeploy(call: Call) -> int:
             clear_missing=call.options.on("clear-missing"),
             lock=None if is_dry_run else lock,
         ):
-            if status := show_dry_run(call, plan) if is_dry_run else _deploy(call, plan, mode):
+            if status := show_dry_run(call, plan) if is_dry_run else deploy(call, plan, mode):
                 return status
     return 0
 
@@ -244,10 +250,11 @@ def _deploy_preview(call: Call, sources: Sources, branch: str, ttl_ns: int, mode
     name = previews.preview_stack(sources, branch)
     previews.require_compose(sources.paths)
     with previews.expiring(call.client, name, branch, ttl_ns), deploy_lock(call) as lock:
-        return _deploy(call, plan_project(call.client, sources, name, lock), mode)
+        return deploy(call, plan_project(call.client, sources, name, lock), mode)
 
 
-def _watch_mode(call: Call) -> WatchMode:
+def requested_watch(call: Call) -> WatchMode:
+    """Translate -monitor. Raises UsageError."""
     options = call.options
     if options.on("monitor") and options.on("detach"):
         raise UsageError("-monitor cannot be combined with -detach")
@@ -255,13 +262,14 @@ def _watch_mode(call: Call) -> WatchMode:
     return watch_mode(monitor, is_interactive=is_terminal(sys.stdout))
 
 
-def _deploy(call: Call, plan: StackPlan, mode: WatchMode) -> int:
+def deploy(call: Call, plan: StackPlan, mode: WatchMode, *, allow_data_loss: bool = False) -> int:
+    """Show a plan, apply it, follow its release, and return the exit code."""
     scope = plan.scope._replace(ignore_requests=call.options.on("ignore-requests"))
     plan = dataclasses.replace(plan, scope=scope)
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
     show_plan(call, plan)
     show_step(call, "Submitting the release")
-    applied = deployer.submit(allow_data_loss=call.options.on("allow-data-loss"))
+    applied = deployer.submit(allow_data_loss=allow_data_loss or call.options.on("allow-data-loss"))
     if call.options.on("monitor") and deployer.release is None:
         call.client.warn(
             "-monitor has no effect, because the servers cannot take this release. Finalize their upgrade."
@@ -293,7 +301,7 @@ def _deploy(call: Call, plan: StackPlan, mode: WatchMode) -> int:
     "down [options]",
     "Remove the application in the current directory from the cluster. Its volumes are kept unless you add -v.",
     flags=(
-        *_SELECTION_FLAGS,
+        *SELECTION_FLAGS,
         Flag(
             "v",
             "Also delete the Compose project's named and anonymous volumes. External volumes and the "

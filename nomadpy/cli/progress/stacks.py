@@ -24,7 +24,7 @@ from nomadpy.models.jobs.stack_meta import JOB_FILE_KEY
 from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.statuses import NOT_PLACED
-from nomadpy.runtime.printable import each_line
+from nomadpy.runtime.printable import each_line, in_sentence
 from nomadpy.stacks.addresses import addresses_of
 from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.history import History
@@ -161,6 +161,9 @@ def show_success(call: Call, plan: StackPlan, *, is_watched: bool = False) -> No
     name, is_on_screen = plan.checked.stack.name, _screen(call) is not None
     is_brief = not (call.options.on("verbose") or plan.changes_jobs)
     result = f'Stack "{name}" is {"submitted" if call.options.on("detach") else "up"}.'
+    if idle := [drift for drift in plan.drift if drift.is_kept and drift.count == 0]:
+        services = in_sentence(f"{drift.job_id} is scaled {drift.detail}" for drift in idle)
+        result = f'Stack "{name}" is deployed, but {services}.'
     watched = ["The release is still being watched."] if is_watched else []
     say(" ".join([result, *watched]) if is_on_screen else "\n".join(["", result, *watched]))
     _show_urls(call, urls, checks)

@@ -2,7 +2,7 @@
 
 from nomadpy.fsm.commands.base import Command
 from nomadpy.models.autoscaling.scaling import ScalingEvent
-from nomadpy.models.jobs.job import Job, JobSubmission
+from nomadpy.models.jobs.job import Job, JobSubmission, ManualChange
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
@@ -16,6 +16,7 @@ class JobRegister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=1)
     submission: JobSubmission | None = None
     evaluation: Evaluation | None = None
     enforce_index: int | None = None
+    manual_change: ManualChange | None = None
 
 
 class JobDeregister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=2):
@@ -25,6 +26,7 @@ class JobDeregister(Command, frozen=True, kw_only=True, omit_defaults=True, tag=
     job_id: str
     purge: bool = False
     evaluation: Evaluation | None = None
+    manual_change: ManualChange | None = None
 
 
 class JobStability(Command, frozen=True, kw_only=True, omit_defaults=True, tag=3):
@@ -60,6 +62,7 @@ class JobScale(Command, frozen=True, kw_only=True, omit_defaults=True, tag=5):
     job: Job | None = None
     evaluation: Evaluation | None = None
     enforce_index: int | None = None
+    manual_change: ManualChange | None = None
 
 
 class DeploymentUpdate(Command, frozen=True, kw_only=True, omit_defaults=True, tag=16):

@@ -14,13 +14,25 @@ def _written(job: Job) -> dict[str, int]:
 
 def apply_job_register(tx: Transaction, c: commands.JobRegister) -> object:
     job = jobs.register(
-        tx, c.job, submission=c.submission, evaluation=c.evaluation, enforce_index=c.enforce_index
+        tx,
+        c.job,
+        submission=c.submission,
+        evaluation=c.evaluation,
+        enforce_index=c.enforce_index,
+        manual_change=c.manual_change,
     )
     return _written(job)
 
 
 def apply_job_deregister(tx: Transaction, c: commands.JobDeregister) -> object:
-    job = jobs.deregister(tx, c.namespace, c.job_id, purge=c.purge, evaluation=c.evaluation)
+    job = jobs.deregister(
+        tx,
+        c.namespace,
+        c.job_id,
+        purge=c.purge,
+        evaluation=c.evaluation,
+        manual_change=c.manual_change,
+    )
     return _written(job)
 
 
@@ -46,6 +58,7 @@ def apply_job_scale(tx: Transaction, c: commands.JobScale) -> object:
         event=c.event,
         evaluation=c.evaluation,
         enforce_index=c.enforce_index,
+        manual_change=c.manual_change,
     )
     return _written(job)
 

@@ -224,6 +224,16 @@ class JobVersionTag(Wire, frozen=True, kw_only=True):
     tagged_time: int = 0
 
 
+MANUAL_CHANGE_FORMAT = 16
+
+
+class ManualChange(Wire, frozen=True, kw_only=True):
+    """Who created a version of a stack's job outside a release. The action is `edit`, `scale` or `stop`."""
+
+    action: str = ""
+    author: str = ""
+
+
 class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
     region: str = always(str)
     namespace: str = always(str)
@@ -272,6 +282,8 @@ class Job(Wire, frozen=True, kw_only=True, omit_defaults=True):
     run_policy: RunPolicy | None = None
     run_inputs: list[RunFile] | None = None
     done_indexes: dict[str, list[int]] | None = None
+    # Since log format 16. Only the state machine sets it.
+    manual_change: ManualChange | None = None
 
 
 class TaskGroupSummary(Wire, frozen=True, kw_only=True):

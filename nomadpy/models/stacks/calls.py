@@ -1,9 +1,11 @@
 """The requests of the RPC methods for releases."""
 
+import msgspec
+
 from nomadpy.models.calls import JobScale, JobWrite
 from nomadpy.models.calls.base import Call
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.stacks.release import ReleaseOrigin
+from nomadpy.models.stacks.release import ReleaseOrigin, StackRevision
 from nomadpy.models.stacks.trial import Page
 
 
@@ -12,6 +14,7 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     jobs: in dependency order. update_groups: the IDs of jobs that update one at a time. removed: for a dry run, the jobs that
     the submitter removes first. run_migrations: a rollback runs the migrations among its jobs instead of skipping them.
+    expected: the release is rejected unless the stack is at this revision.
     """
 
     stack: str
@@ -23,6 +26,7 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     ignore_requests: bool = False
     dry_run: bool = False
     removed: tuple[str, ...] = ()
+    expected: StackRevision | None = None
     options: WriteOptions = WriteOptions()
 
 
@@ -32,6 +36,14 @@ class ReleaseScale(Call, frozen=True, kw_only=True, omit_defaults=True):
     stack: str
     changes: tuple[JobScale, ...] = ()
     origin: ReleaseOrigin = ReleaseOrigin()
+    options: WriteOptions = WriteOptions()
+
+
+class SecretsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Stack.MatchSecrets and Stack.StoreSecrets. The items can contain references (secret_references.py)."""
+
+    path: str
+    items: dict[str, str] = msgspec.field(default_factory=dict)
     options: WriteOptions = WriteOptions()
 
 

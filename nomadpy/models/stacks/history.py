@@ -31,7 +31,7 @@ MAX_RELEASES = 10
 
 _NOT_SPECIFICATION = frozenset(
     "Stop Status StatusDescription Stable Version VersionTag SubmitTime CreateIndex ModifyIndex "
-    "JobModifyIndex NomadTokenID".split()
+    "JobModifyIndex NomadTokenID ManualChange".split()
 )
 
 

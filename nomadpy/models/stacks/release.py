@@ -41,6 +41,18 @@ class ReleaseOrigin(Wire, frozen=True, kw_only=True):
         return self.user or self.token
 
 
+class StackRevision(Wire, frozen=True, kw_only=True):
+    """The state of a stack that a plan was computed from.
+
+    Jobs has the JobModifyIndex of every job of the stack. Variables has the ModifyIndex of its stored variables by path, or
+    0 if there were none. Release is the newest number in its history, or 0.
+    """
+
+    jobs: dict[str, int] = _empty()
+    variables: dict[str, int] = _empty()
+    release: int = 0
+
+
 class ServiceRollout(Wire, frozen=True, kw_only=True):
     """One job's progress.
 
@@ -271,5 +283,7 @@ class ReleaseResponse(Wire, frozen=True, kw_only=True):
     warnings: dict[str, str] = _empty()
     not_reverted: dict[str, str] = _empty()
     revert_obstacle: str = ""
+    revision_checked: bool = False
+    """Whether the stack was at the expected revision. Servers of 0.5.0 ignore the expectation."""
     other_regions: dict[str, StackRelease] = _empty()
     """The releases of the jobs in other regions. `release` is None if the requested region has none of the jobs."""

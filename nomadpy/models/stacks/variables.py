@@ -10,6 +10,9 @@ RECORD_PREFIX = "nomad/jobs/~stack-"
 MARKER_PREFIX = "nomad/jobs/~preview-"
 """Followed by a preview's name: the variable with its expiry time."""
 
+VARIABLES_PREFIX = "nomad/jobs/~env-"
+
+INPUTS_ITEM = "inputs"
 RECORD_ITEM = "record"
 KEPT_IMAGES_ITEM = "images"
 """The record's item that lists the registry images which the servers keep for it."""
@@ -35,7 +38,7 @@ def deletions_path(stack: str) -> str:
 
 def variables_path(stack: str, *, previews: bool = False) -> str:
     """Return where a stack's Compose variables are. Previews have their own, so that a branch gets no production secrets."""
-    return f"nomad/jobs/~env-{stack}{'/previews' if previews else ''}"
+    return f"{VARIABLES_PREFIX}{stack}{'/previews' if previews else ''}"
 
 
 def projects_path(stack: str) -> str:

@@ -6,6 +6,7 @@ from nomadpy.models.stacks.calls import (
     PageStatuses,
     ReleaseScale,
     ReleaseSubmit,
+    SecretsRequest,
     UrlProbe,
     UrlStatuses,
 )
@@ -26,6 +27,14 @@ SUBMIT = write(
 )
 GET_STACK = read("Stack.Get", "namespace:read-job")
 DELETE_STACK = write("Stack.Delete", Write, "namespace:submit-job", "namespace:purge-job")
+MATCH_SECRETS = write(
+    "Stack.MatchSecrets",
+    SecretsRequest,
+    "namespace:submit-job",
+    "namespace:plan-job",
+    "namespace:revert-job",
+)
+STORE_SECRETS = write("Stack.StoreSecrets", SecretsRequest, "namespace:submit-job")
 SCALE = write(
     "Release.Scale",
     ReleaseScale,

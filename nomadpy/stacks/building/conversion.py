@@ -22,8 +22,10 @@ from nomadpy.importers.stack_storage import PrivateValues, StackStorage, base_na
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.builds import ImageBuilder
 from nomadpy.local.docker_cli import LocalImage, builder
+from nomadpy.local.images import look_up
 from nomadpy.models.image_pins import ImagePin, pin_of, registry_tag
 from nomadpy.models.jobs.preview import is_preview
+from nomadpy.models.stacks.secret_references import references_in
 from nomadpy.models.stacks.variables import record_path, variables_path
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import NomadError
@@ -32,6 +34,7 @@ from nomadpy.stacks.building import gpus, local_docker
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.edited_mounts import MountComparer, check_edits
 from nomadpy.stacks.building.identity import check_identity
+from nomadpy.stacks.building.known_images import KnownImage, image_key
 from nomadpy.stacks.building.missing_inputs import RunningInputs, input_reads
 from nomadpy.stacks.building.moving_in import MovingIn, place_volumes
 from nomadpy.stacks.building.pins import ImageRequest, Pinner, deployed_pins
@@ -49,8 +52,9 @@ from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.release_files import with_release_variables
+from nomadpy.stacks.secrets import PLAIN_VALUE_ADVICE, check_references, read_secret
 from nomadpy.stacks.selection import only
-from nomadpy.stacks.stored_inputs import read_projects, read_variables
+from nomadpy.stacks.stored_inputs import read_projects
 
 Provide = Callable[[ImageSource], str] | None
 
@@ -64,7 +68,7 @@ class ComposeConversion:
         self.inputs, self._lock = inputs, lock
         self._client, self._sources = client, sources
         self._namespace = inputs.namespace or "default"
-        self._images = DataImages(self._client, self._namespace)
+        self._images = DataImages(client, self._namespace, is_read_only=sources.is_read_only)
         self._project = ""
         self._image_volumes: dict[str, Sequence[str] | None] = {}
         self._pins: dict[str, ImagePin] = {}
@@ -73,6 +77,13 @@ class ComposeConversion:
         self._replaced_tasks: set[str] = set()
         self._creates_volumes = True
         self.identity: ProjectIdentity | None = None
+        self.variable_indexes: dict[str, int] = {}
+        """See `StackRevision.variables`. Available after the first draft."""
+        self.unresolved: set[str] = set()
+        """The jobs whose tags a deployment would look up again, but this token cannot."""
+        self.uninspected_tasks: set[str] = set()
+        """The tasks whose VOLUME paths a read-only plan does not know."""
+        self._stored: dict[str, str] = {}
         self._warned: set[str] = set()
         self._written_files = cache(lambda: written_files(client, self.state, self.state.specs))
         self._recorded = SavedProject(map_host_dirs=sources.map_host_dirs)
@@ -107,7 +118,8 @@ class ComposeConversion:
         stored = self._supplied.fallbacks.stored
         for inputs in (storage.checkouts[task].inputs for task in tasks & storage.checkouts.keys()):
             for name, value in {**inputs.env_files.get(".env", {}), **inputs.variables}.items():
-                if value not in (stored.get(name, value), NOT_STORED):
+                is_comparable = not references_in(stored.get(name, ""))
+                if is_comparable and value not in (stored.get(name, value), NOT_STORED):
                     self._warn(
                         f"Warning: the shell or -env-file overrides the value of {name} that the cluster stores for this stack."
                     )
@@ -126,7 +138,10 @@ class ComposeConversion:
         path = variables_path(slug(owner), previews=previews)
         reads = [*input_reads(state), Read(f"/v1/var/{path}", {"namespace": self._namespace})]
         with self._client.read_ahead(reads):
-            running, stored = self._running, read_variables(self._client, self._namespace, path)
+            running = self._running
+            variable = read_secret(self._client, path, self._namespace, optional=True)
+        stored = self._stored = dict(variable.items or {}) if variable else {}
+        self.variable_indexes = {path: variable.modify_index if variable else 0}
         inputs = dataclasses.replace(self.inputs, name=self._project, fallbacks=Fallbacks(stored))
         if is_preview(self._project):
             inputs.sandbox = inputs.sandbox or Sandbox()
@@ -157,13 +172,23 @@ class ComposeConversion:
             request for request in self._image_requests(draft) if request.tag not in uploaded
         ]
         pinner = Pinner(self._client, self.state, pull=self._sources.pull, private=private)
-        is_offline = self._sources.resolve_image == "never"
-        self._pins = pinner.kept_pins(requests) if is_offline else pinner.pins(requests)
+        known = self._known_images(draft)
+        if self._sources.images is not None:
+            self._pins = {task: image.pin for task, image in known.items() if image.pin}
+        elif self._can_resolve(requests):
+            self._pins = pinner.pins(requests)
+        else:
+            self._pins = pinner.kept_pins(requests)
         if not self.inputs.compose_semantics:
             return self._convert(provide)[0] if self._pins else draft
         self._images.dry_run, self._uploaded = False, set(uploaded)
         self._written_files.cache_clear()
-        self._inspect_images(draft, inspected or {}, pinner.node_volumes)
+        listed = dict(pinner.node_volumes)
+        for _, task in (pair for job in draft.jobs for pair in job_tasks(job.job)):
+            if (image := known.get(task.name)) and image.volumes is not None:
+                name = image.pin.reference if image.pin else (task.config or {})["image"]
+                listed[name] = list(image.volumes)
+        self._inspect_images(draft, inspected or {}, listed)
         job_ids = {job.id for job in draft.jobs}
         stack = self._release(provide, job_ids)
         # A task that is replaced anyway gets its missing volumes now. The plan names what it loses.
@@ -173,6 +198,7 @@ class ComposeConversion:
                 self._replaced_tasks |= task_names(job.job)
         if self._replaced_tasks:
             stack = self._release(provide, job_ids)
+        check_references(stack)
         self._check_requests(stack)
         # The images' own volumes, and what the services wrote during the build, are known only now.
         self._moving_in.require_choice(_storage_of(stack))
@@ -180,11 +206,41 @@ class ComposeConversion:
         self._warn_about(stack)
         return place_volumes(stack, self.state, _storage_of(stack))
 
+    def _known_images(self, draft: Stack) -> dict[str, KnownImage]:
+        """Return `Sources.images` by task."""
+        images = self._sources.images or {}
+        return {
+            task.name: images[key]
+            for job in (draft.jobs if images else ())
+            for _, task in job_tasks(job.job)
+            if (key := image_key(draft.name, job.id, task)) in images
+        }
+
+    def _can_resolve(self, requests: list[ImageRequest]) -> bool:
+        """Only a token that can deploy may have the nodes query a registry."""
+        if self._sources.resolve_image == "never":
+            return False
+        if not self._sources.is_read_only or look_up(self._client, self._namespace):
+            return True
+        self.unresolved = {
+            row.job_id for row in requests if self._sources.pull or row.max_age_s is not None
+        }
+        return False
+
     def own_logins(self) -> PrivateImages:
         """Return what `finish` needs to deploy the images that only this machine's `docker login` can pull."""
         pins = deployed_pins(self.state)
         images = ImageBuilder(self._client, self._namespace, pull=self._sources.pull, pins=pins)
         return PrivateImages(self._client, self.state, images)
+
+    def is_stored(self, name: str, value: str | None) -> bool:
+        """See `Scope.is_stored`."""
+        return name in self._stored and value == self._stored[name]
+
+    @property
+    def image_volumes(self) -> dict[str, Sequence[str]]:
+        """The VOLUME paths that `finish` has found, by task."""
+        return {task: paths for task, paths in self._image_volumes.items() if paths is not None}
 
     def saved_project(self, stack: Stack) -> SavedProject:
         """Return what the conversion has read. stack: the result of `finish`."""
@@ -236,6 +292,7 @@ class ComposeConversion:
             ),
             is_replaced=self._is_replaced,
             warn=self._warn,
+            is_read_only=self._sources.is_read_only,
         ).stack()
 
     def _with_variables(self, stack: Stack) -> Stack:
@@ -264,12 +321,18 @@ class ComposeConversion:
             )
             stack, report = convert("compose", inputs)
         except NomadError as error:
-            raise CliError(f"Error{'' if provide else ' importing'}: {error.message}") from error
+            text = f"Error{'' if provide else ' importing'}: {error.message}"
+            if any(map(references_in, self._stored.values())):
+                text += (
+                    f"\nThis token cannot read the stack's stored variables. {PLAIN_VALUE_ADVICE}"
+                )
+            raise CliError(text) from error
         [storage] = created
         implied = {*storage.seeds, *storage.anonymous} - storage.deployed.volumes
         if (
             self._creates_volumes
             and implied
+            and not self._sources.is_read_only
             and not may_mount(self._client, self._namespace, implied)
         ):
             self._warn(
@@ -393,10 +456,14 @@ class ComposeConversion:
             ]
         elif not may_run_docker(self._client):
             self._warn(f"No node has Docker, so VOLUME paths were not checked for {problem}")
+        elif self._sources.is_read_only:
+            self.uninspected_tasks.add(task)
         else:
             self._uninspected[task] = problem
 
     def _declared_volumes(self, image: str) -> list[str]:
+        if self._sources.is_read_only:
+            raise CliError("a read-only plan pulls nothing")
         if (saved := self._sources.saved) is None:
             docker = builder(self._sources.build_host)
             return local_docker.image_volumes(image, self._platform, self._client.listener, docker)

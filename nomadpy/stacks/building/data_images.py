@@ -23,12 +23,13 @@ from nomadpy.local.images import push_archive
 from nomadpy.models.allocations.written_file import (
     WrittenFile,
 )
-from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES
+from nomadpy.models.images import DATA_DIRECTORY, MAX_IMAGE_BYTES, PREFIX
 from nomadpy.pki import mounted_files
 from nomadpy.runtime.archives.tree_digest import EMPTY_CONTENTS, TreeDigest
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import one_line, size
+from nomadpy.stacks.apply import PENDING_DIGEST
 from nomadpy.stacks.cluster import node_architecture
 from nomadpy.stacks.requests import create_namespace
 
@@ -43,10 +44,11 @@ _ROOT = DATA_DIRECTORY.lstrip("/")
 
 
 class DataImages:
-    """See `Uploader`. While `dry_run` is set, nothing is sent."""
+    """See `Uploader`. While `dry_run` is set, nothing is sent. is_read_only: later uploads are only looked up."""
 
-    def __init__(self, client: Client, namespace: str) -> None:
+    def __init__(self, client: Client, namespace: str, *, is_read_only: bool = False) -> None:
         self.dry_run = False
+        self._is_read_only = is_read_only
         self._client, self._namespace = client, namespace
         self.trees: dict[str, Tree] = {}
         self.uploads: dict[str, str] = {}
@@ -76,6 +78,8 @@ class DataImages:
         ready = [image for image in listed if image["Status"] == "ready"]
         if ready:
             self.uploads[path] = max(ready, key=lambda image: len(image["Jobs"]))["Reference"]
+        elif self._is_read_only:
+            self.uploads[path] = f"{PREFIX}{name}@{PENDING_DIGEST}"
         else:
             key = mounted_files.key_for(digest)
             write = (

@@ -10,6 +10,7 @@ from nomadpy.importers.stack_storage import PrivateValues
 from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.release_files import values_path
+from nomadpy.stacks.secrets import read_secret
 
 _ANY_RELEASE = f"/~{'0' * 12}"
 _UNREACHABLE_INDEX = 2**53
@@ -25,6 +26,8 @@ class ValueHider:
     build: Callable[[PrivateValues], Stack]
     is_replaced: Callable[[JobText], bool]
     warn: Callable[[str], None]
+    is_read_only: bool = False
+    """Whether another token will deploy the result, so that this one needs no write access."""
 
     def stack(self) -> Stack:
         """Return the stack with as many values hidden as possible, and warn about the others. Raises CliError."""
@@ -36,6 +39,8 @@ class ValueHider:
         stack = self.build(PrivateValues(hidden)) if hidden else plain
         # Unchanged values are already stored, so they need no write access.
         unsaved = hidden & {variable.job for variable in stack.variables if variable.imported}
+        if self.is_read_only:
+            unsaved = set()
         if denied := {
             job.id for job in jobs if job.id in unsaved and not self._may_use(job, write=True)
         }:
@@ -69,7 +74,7 @@ class ValueHider:
                     path, {"Items": {"probe": "probe"}}, {**scope, "cas": _UNREACHABLE_INDEX}
                 )
             else:
-                self.client.get(path, scope)
+                read_secret(self.client, path.removeprefix("/v1/var/"), job.namespace)
         except ApiError as error:
             return error.code != 403
         return True

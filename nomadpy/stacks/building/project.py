@@ -29,13 +29,15 @@ from nomadpy.local.job_file import read_job
 from nomadpy.models.image_pins import pin_of, pins_of
 from nomadpy.models.images import architecture_constraints
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.task import Task
 from nomadpy.models.stacks.variables import variables_path
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.printable import one_line
 from nomadpy.scheduler.operators import holds
+from nomadpy.stacks.apply import check_secrets
+from nomadpy.stacks.building import known_images
 from nomadpy.stacks.building.conversion import ComposeConversion
 from nomadpy.stacks.building.identity import check_identity, origin_of
+from nomadpy.stacks.building.known_images import image_of
 from nomadpy.stacks.building.missing_inputs import RunningInputs
 from nomadpy.stacks.building.pins import deployed_pins
 from nomadpy.stacks.building.private_images import PrivateImages, running_uploads
@@ -50,6 +52,7 @@ from nomadpy.stacks.operations.removal import ActiveServices
 from nomadpy.stacks.operations.scaling import keep_counts
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.requests import create_namespace
+from nomadpy.stacks.secrets import reject_references
 from nomadpy.stacks.selection import only, selected_jobs
 from nomadpy.stacks.stored_inputs import read_variables
 
@@ -62,6 +65,7 @@ def plan_project(
 ) -> StackPlan:
     """Build and upload the images and files, and return the plan. No job or volume changes. Raises CliError.
 
+    With `Sources.is_read_only`, nothing is built or uploaded, and a token with the planner role is enough.
     lock: acquired before the build, so that a slow build cannot overwrite a later deployment.
     """
     if sources.saved or is_compose(sources.paths):
@@ -69,9 +73,15 @@ def plan_project(
     else:
         stack, scope, earlier = _build_jobs(client, sources, lock)
     state = read_stack(client, stack.jobs[0].namespace, stack.name, earlier)
-    scaled = keep_counts(client, state, stack, sources.saved, scope.saved)
+    scaled = keep_counts(client, state, stack, sources.saved, scope.saved, reset=sources.reconcile)
     reruns = not sources.is_redeployment
-    scope = scope._replace(prune=sources.prune, reruns=reruns, lock=lock, scaled=scaled)
+    scope = scope._replace(
+        prune=sources.prunes,
+        reruns=reruns,
+        lock=lock,
+        scaled=scaled,
+        is_read_only=sources.is_read_only,
+    )
     try:
         return plan_stack(client, state, stack, scope)
     except CliError as error:
@@ -145,7 +155,7 @@ def _build_compose(
     conversion, images = ComposeConversion(client, sources, inputs, lock), _ImageSources()
     full_stack, report = conversion.draft(images.collect)
     draft = _selected(sources, full_stack)
-    if not sources.prune and conversion.state.jobs.keys() - {job.id for job in full_stack.jobs}:
+    if not sources.prunes and conversion.state.jobs.keys() - {job.id for job in full_stack.jobs}:
         # Running services of other profiles are left alone, but must stay in their peers' network policies.
         inputs.services = [*sources.services, *conversion.state.deployed().mounts]
         try:
@@ -170,6 +180,7 @@ def _build_compose(
         difference="note",
     )
     conversion.check(draft, full_stack)
+    check_secrets(client, draft)
     identity = conversion.identity
     provide = images.build(client, sources, draft, conversion.state)
     stack = conversion.finish(draft, provide, images.inspected, images.uploaded, images.private)
@@ -187,11 +198,19 @@ def _build_compose(
         if sources.is_redeployment:
             storage.findings |= known
             defined |= conversion.state.jobs.keys()
-    return (
-        stack,
-        Scope(keep=defined, project=identity, origin=origin_of(sources), saved=saved),
-        conversion.state,
+    scope = Scope(
+        keep=defined,
+        project=identity,
+        origin=origin_of(sources),
+        saved=saved,
+        builds=images.builds,
+        unbuilt=images.unbuilt | conversion.unresolved,
+        uninspected=conversion.uninspected_tasks,
+        image_volumes=conversion.image_volumes,
+        variable_indexes=conversion.variable_indexes,
+        is_stored=conversion.is_stored,
     )
+    return stack, scope, conversion.state
 
 
 def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _Built:
@@ -219,13 +238,14 @@ def _build_jobs(client: Client, sources: Sources, lock: DeployLock | None) -> _B
     provide = images.build(client, sources, _selected(sources, full_stack), state)
     stack = _selected(sources, _job_stack(client, sources, provide))
     mark_recreated(stack, state, sources)
-    return (
-        stack,
-        Scope(
-            keep={job.id for job in full_stack.jobs}, project=identity, origin=origin_of(sources)
-        ),
-        state,
+    scope = Scope(
+        keep={job.id for job in full_stack.jobs},
+        project=identity,
+        origin=origin_of(sources),
+        builds=images.builds,
+        unbuilt=images.unbuilt,
     )
+    return stack, scope, state
 
 
 def _selected(sources: Sources, stack: Stack) -> Stack:
@@ -243,6 +263,10 @@ class _ImageSources:
         self.inspected: dict[str, LocalImage] = {}
         self.uploaded: set[str] = set()
         self.private: PrivateImages | None = None
+        self.builds: dict[str, str] = {}
+        """See `Record.builds`."""
+        self.unbuilt: set[str] = set()
+        """See `Scope.unbuilt`."""
 
     def collect(self, source: ImageSource) -> str:
         self._sources.append(source)
@@ -257,6 +281,15 @@ class _ImageSources:
                 f"The jobs are in several namespaces ({', '.join(namespaces)}). Deploy each one with -f."
             )
         _check_types(client, draft, state)
+        if sources.images is not None:
+            uploads = known_images.required_uploads(draft, self._sources, sources.images)
+            return self._replace_tags(uploads)
+        if sources.is_read_only and not sources.saved:
+            running = known_images.images_of_jobs(state.specs)
+            uploads, self.unbuilt = known_images.running_images(
+                draft, self._sources, running, state.record.builds
+            )
+            return self._replace_tags(uploads)
         if sources.saved:
             provide = self._reuse(sources.saved, draft, state)
             if sources.pull:
@@ -274,7 +307,7 @@ class _ImageSources:
             attached=sources.attach_builds,
             build_host=sources.build_host,
             pulled={
-                _image(task)
+                image_of(task)
                 for job in state.specs
                 for _, task in job_tasks(job)
                 if job.stable or pin_of(task)
@@ -289,10 +322,18 @@ class _ImageSources:
         for job in (view(Job, text.job) for text in draft.jobs if self._sources):
             for group, task in job_tasks(job):
                 cpus = _architectures(job, group, images.pool_architectures(job.node_pool))
-                tags[_image(task)] = [
-                    cpu for cpu in tags.get(_image(task), ()) if cpu in cpus
+                tags[image_of(task)] = [
+                    cpu for cpu in tags.get(image_of(task), ()) if cpu in cpus
                 ] or cpus
-        images.provide_all([source for source in self._sources if source.tag in tags])
+        needed = [source for source in self._sources if source.tag in tags]
+        for source in needed:
+            texts = [*source.build, source.dockerfile, *dict(source.secrets).values()]
+            reject_references(texts, f"the build of {source.name}")
+        fingerprints = known_images.build_fingerprints(needed)
+        images.provide_all(needed)
+        self.builds = {
+            images.provide(row): fingerprints.get(row.tag, "") for row in needed if row.build
+        }
         self.inspected = images.inspected
         self.uploaded = {
             source.tag
@@ -300,6 +341,10 @@ class _ImageSources:
             if source.tag in tags and images.provide(source) != source.tag
         }
         return lambda source: images.provide(source) if source.tag in tags else source.tag
+
+    def _replace_tags(self, uploads: dict[str, str]) -> _Provide:
+        self.uploaded = set(uploads)
+        return lambda source: uploads.get(source.tag, source.tag)
 
     def _reuse(self, saved: SavedProject, draft: Stack, state: StackState) -> _Provide:
         pinned = {(pin.tag, pin.upload) for job in state.specs for _, pin in pins_of(job)}
@@ -309,7 +354,7 @@ class _ImageSources:
             is_pinned = (source.tag, image) in pinned and not (source.build or source.local_only)
             return source.tag if is_pinned else image
 
-        tags = {_image(task) for job in draft.jobs for _, task in job_tasks(job.job)}
+        tags = {image_of(task) for job in draft.jobs for _, task in job_tasks(job.job)}
         for source in (source for source in self._sources if source.tag in tags):
             if provide(source) != source.tag:
                 self.uploaded.add(source.tag)
@@ -334,10 +379,6 @@ class _ImageSources:
         for source in self._sources:
             references.setdefault(source.name, {})[source.tag] = provide(source)
         return references
-
-
-def _image(task: Task) -> str:
-    return str((task.config or {}).get("image"))
 
 
 def _architectures(job: Job, group: TaskGroup, present: list[str]) -> list[str]:

@@ -29,6 +29,7 @@ from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.files.presence import exists
 from nomadpy.runtime.printable import each_line
+from nomadpy.stacks.building.known_images import KnownImages
 
 MAX_COPIED_ENTRIES = 100
 _MOUNT_OPTION = re.compile(r"^volumes\.|\.volumes\[")
@@ -74,12 +75,23 @@ class Sources:
     repeat_findings: bool = True
     """Whether to report what the last deployment already did."""
     sandbox: Sandbox | None = None
+    reconcile: bool = False
+    """Whether to prune, and to undo manual scaling."""
+    is_read_only: bool = False
+    """Whether to build and upload nothing. Such a plan can be shown or saved, but not applied."""
+    images: KnownImages | None = None
+    """Replaces every build, and every lookup of a tag."""
 
     def __post_init__(self) -> None:
         if self.services and (self.reseed or self.copy_volumes):
             raise UsageError(
                 "-reseed and -copy-volumes take no service names, because services can share a volume."
             )
+
+    @property
+    def prunes(self) -> bool:
+        """Whether to remove the jobs that the files no longer define."""
+        return self.prune or self.reconcile
 
     @property
     def is_redeployment(self) -> bool:

@@ -113,7 +113,7 @@ def _projects_of(
     }
     if not digests:
         raise CliError(f'Stack "{state.name}" is stopped. Name the services to start.')
-    projects, groups = read_projects(client, state)[::-1], []
+    projects, groups = read_projects(client, state, optional=False)[::-1], []
 
     def jobs_of(project: SavedProject) -> list[str]:
         return [job_id for job_id in digests if digests[job_id] & project.job_digests]

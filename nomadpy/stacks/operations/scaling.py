@@ -109,10 +109,13 @@ def keep_counts(
     stack: Stack,
     earlier: SavedProject | None,
     saved: SavedProject | None,
+    *,
+    reset: bool = False,
 ) -> dict[str, int]:
     """Give the scaled groups their running counts, unless the count in the files has changed. Returns `Record.scaled`.
 
-    earlier: the project that is being redeployed. saved: receives the counts in the files.
+    earlier: the project that is being redeployed. saved: receives the counts in the files. reset: use the counts in the
+    files instead. The servers still keep those of autoscaled groups.
     """
     running = {f"{job.id}/{g.name}": g.count for job in state.specs for g in job.task_groups or ()}
     scaled = {key: count for key, count in state.record.scaled.items() if key in running}
@@ -123,6 +126,10 @@ def keep_counts(
             if saved:
                 saved.counts[key] = count
             file_count = scaled.pop(key, None)
+            if reset:
+                if not group.get("Scaling"):
+                    group["Count"] = count
+                continue
             if running.get(key, 0) > 1 and _allows_one_writer(group):
                 continue
             if file_count == count and count != running[key]:

@@ -5,22 +5,34 @@ from collections.abc import Sequence
 import msgspec
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.command_lock import local_user
 from nomadpy.api_client.routes.releases import submit_release
 from nomadpy.importers.jobs.stack import JobText
-from nomadpy.models.stacks.release import ReleaseResponse, ServiceRollout
+from nomadpy.models.stacks.release import ReleaseResponse, ServiceRollout, StackRevision
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.apply import registration
+from nomadpy.stacks.jobs import stack_jobs
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.rollout import OTHER_RELEASE_IDS, RELEASE_ID
 
 
-def admit(client: Client, plan: StackPlan) -> None:
+def admit(client: Client, plan: StackPlan) -> ReleaseResponse:
     """Check that the servers would accept the release, before any service is stopped to make way for it."""
-    if _is_release(plan):
-        request = _request(plan) | {"DryRun": True, "Removed": _removed(plan)}
-        submit_release(client, plan.state.namespace, request)
+    if not _is_release(plan):
+        return ReleaseResponse()
+    request = _request(plan, plan.scope.expected) | {"DryRun": True, "Removed": _removed(plan)}
+    return submit_release(client, plan.state.namespace, request)
+
+
+def check_revision(client: Client, plan: StackPlan) -> None:
+    """Raise CliError unless the servers confirm that the stack is at the plan's expected revision."""
+    if not admit(client, plan).revision_checked:
+        raise CliError(
+            "No changes were made, because the servers cannot check that the stack is as it was planned. "
+            "Finish their upgrade, and use the region that the stack's jobs are in."
+        )
 
 
 def submit(client: Client, plan: StackPlan) -> tuple[ReleaseResponse, list[tuple[JobText, Row]]]:
@@ -28,7 +40,8 @@ def submit(client: Client, plan: StackPlan) -> tuple[ReleaseResponse, list[tuple
     if not _is_release(plan):
         return ReleaseResponse(), []
     jobs = plan.checked.stack.jobs
-    response = submit_release(client, plan.state.namespace, _request(plan))
+    request = _request(plan, _after_preparation(client, plan))
+    response = submit_release(client, plan.state.namespace, request)
     steps = response.release.services if response.release else ()
     started = {step.job_id for step in steps if step.index}
     quiet = {change.job for change in plan.changes if change.action in ("unchanged", "run again")}
@@ -75,7 +88,22 @@ def _removed(plan: StackPlan) -> list[str]:
     return [stub.id for stub in plan.checked.pruned if not stub.parent_id]
 
 
-def _request(plan: StackPlan) -> Row:
+def _after_preparation(client: Client, plan: StackPlan) -> StackRevision | None:
+    """Return the expected revision, with the jobs that this deployment has itself stopped or removed since."""
+    if (expected := plan.scope.expected) is None:
+        return None
+    removed = _removed(plan)
+    indexes = {job_id: index for job_id, index in expected.jobs.items() if job_id not in removed}
+    stopped = {job.id for job in plan.exited_jobs()}
+    if (storage := plan.checked.stack.storage) and storage.seeds:
+        stopped |= indexes.keys()
+    for job in stack_jobs(client, plan.state.name, plan.state.namespace) if stopped else ():
+        if job.stop and job.id in stopped:
+            indexes[job.id] = job.job_modify_index
+    return msgspec.structs.replace(expected, jobs=indexes)
+
+
+def _request(plan: StackPlan, expected: StackRevision | None) -> Row:
     lock = plan.scope.lock
     origin = msgspec.structs.replace(plan.scope.origin, user=(lock and lock.origin) or local_user())
     return {
@@ -86,4 +114,5 @@ def _request(plan: StackPlan) -> Row:
         "RunMigrations": plan.scope.runs_migrations,
         "IgnoreRequests": plan.scope.ignore_requests,
         "Origin": msgspec.to_builtins(origin),
+        "Expected": msgspec.to_builtins(expected),
     }

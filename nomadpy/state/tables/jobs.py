@@ -11,7 +11,7 @@ import msgspec
 from nomadpy.jobspec import releases
 from nomadpy.jobspec.dependencies import cycle_error
 from nomadpy.models.autoscaling.scaling import ScalingEvent
-from nomadpy.models.jobs.job import Job, JobSubmission, JobVersionTag
+from nomadpy.models.jobs.job import Job, JobSubmission, JobVersionTag, ManualChange
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -40,6 +40,7 @@ def register(
     evaluation: Evaluation | None = None,
     enforce_index: int | None = None,
     keep_submission: bool = False,
+    manual_change: ManualChange | None = None,
 ) -> Job:
     """Store a job as a new version unless it is unchanged, and return the stored job.
 
@@ -72,6 +73,7 @@ def register(
             status_description="",
             stable=False,
             version_tag=None,
+            manual_change=manual_change,
         )
         if existing is not None and keep_submission and submission is None:
             submission = tx.job_submission(*key, existing.version)
@@ -99,6 +101,7 @@ def deregister(
     *,
     purge: bool,
     evaluation: Evaluation | None = None,
+    manual_change: ManualChange | None = None,
 ) -> Job:
     """Stop a job, which creates a new version, or purge it. Returns the job's final state. Raises NotFoundError."""
     job = _existing(tx, namespace, job_id)
@@ -112,6 +115,7 @@ def deregister(
         msgspec.structs.replace(job, stop=True),
         evaluation=evaluation,
         keep_submission=True,
+        manual_change=manual_change,
     )
 
 
@@ -190,6 +194,7 @@ def scale(
     event: ScalingEvent,
     evaluation: Evaluation | None = None,
     enforce_index: int | None = None,
+    manual_change: ManualChange | None = None,
 ) -> Job:
     """Record a scaling event of a group, and store the scaled job when there is one; return the job as stored.
 
@@ -204,7 +209,9 @@ def scale(
     if job is None:
         _evaluate(tx, existing, evaluation)
     else:
-        existing = register(tx, job, evaluation=evaluation, keep_submission=True)
+        existing = register(
+            tx, job, evaluation=evaluation, keep_submission=True, manual_change=manual_change
+        )
     event = msgspec.structs.replace(
         event,
         create_index=tx.index,

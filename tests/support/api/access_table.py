@@ -157,6 +157,14 @@ ROWS = [
     Row(
         "PUT POST", "/v1/releases/scale", f"{_SUBMIT}|namespace:scale-job", 400, body={"Stack": "a"}
     ),
+    Row(
+        "PUT POST",
+        "/v1/stacks/secrets/match",
+        f"{_SUBMIT}|namespace:plan-job|namespace:revert-job",
+        400,
+        body={},
+    ),
+    Row("PUT POST", "/v1/stacks/secrets/store", _SUBMIT, 400, body={}),
     Row("GET", "/v1/releases", "namespace:read-job"),
     Row("GET", "/v1/stack/none", "namespace:read-job", 404),
     Row("DELETE", "/v1/stack/none", f"{_SUBMIT}|namespace:purge-job"),

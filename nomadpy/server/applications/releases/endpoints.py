@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import uuid
 
 import msgspec
 from msgspec.structs import replace
@@ -47,6 +48,7 @@ from nomadpy.server.applications.releases.plain_volumes import with_plain_volume
 from nomadpy.server.applications.releases.progress import Observed
 from nomadpy.server.applications.releases.record import RecordEditor
 from nomadpy.server.applications.releases.reverting import forecast_revert
+from nomadpy.server.applications.releases.revisions import check_revision
 from nomadpy.server.applications.releases.steps import start_jobs
 from nomadpy.server.applications.releases.writes import propose_step
 from nomadpy.server.kernel.endpoint_base import Services, written
@@ -140,11 +142,21 @@ class Releases:
         core = self._core
         namespace = request.options.namespace
         state = core.snapshot()
+        release_id = _release_id(request) or core.entropy.uuid()
+        if request.expected is not None:
+            # A retry must not take its own first attempt for someone else's change.
+            if not request.dry_run and (earlier := state.rows(RELEASES).get(release_id)):
+                response = ReleaseResponse(release=earlier.release, revision_checked=True)
+                return written(response, earlier.release.create_index)
+            check_revision(
+                state, namespace, request.stack, request.expected, context.principal.rights
+            )
+        is_checked = request.expected is not None
         if request.dry_run:
             state = _without_jobs(state, namespace, request.removed)
         staged, warnings = await self._admit(context, request, state)
         release = StackRelease(
-            id="" if request.dry_run else core.entropy.uuid(),
+            id="" if request.dry_run else release_id,
             namespace=namespace,
             stack=request.stack,
             origin=origin_of(request.origin, context),
@@ -167,14 +179,19 @@ class Releases:
             record = None if request.dry_run else editor.write()
         variables = variable_reader(state, self._services.keyring)
         if request.dry_run:
-            return written(_forecast(row, state, variables, warnings))
+            return written(
+                replace(_forecast(row, state, variables, warnings), revision_checked=is_checked)
+            )
         if not request.ignore_requests:
             row = await with_baseline(self._services, row, previous)
         health = functools.partial(health_cache(self._services).of, state)
         step = start_jobs(row, Observed(state, core.clock.now_ns(), health, variables))
         applied = await propose_step(core, state, step, record, request_id)
         stored = core.snapshot().rows(RELEASES).get(applied.value) or row
-        return written(ReleaseResponse(release=stored.release, warnings=warnings), applied.index)
+        response = ReleaseResponse(
+            release=stored.release, warnings=warnings, revision_checked=is_checked
+        )
+        return written(response, applied.index)
 
     async def _admit(
         self, context: CallContext, request: ReleaseSubmit, state: Snapshot
@@ -213,6 +230,14 @@ class Releases:
             except ValidationError:
                 obstacle = f'a job policy rejects the earlier version of "{job_id}"'
         return replace(fallback, obstacle=obstacle)
+
+
+def _release_id(request: ReleaseSubmit) -> str:
+    """Return the ID that every retry of a release with an expected revision has, and "" for any other release."""
+    if request.expected is None or not request.options.request_id:
+        return ""
+    name = f"{request.options.namespace}/{request.stack}/{request.options.request_id}"
+    return str(uuid.uuid5(uuid.NAMESPACE_URL, name))
 
 
 def _forecast(

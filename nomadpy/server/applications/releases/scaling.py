@@ -42,6 +42,7 @@ class StackScaling:
         core = self._core
         digests = await self._checked_digests(context, request)
         request_id = request.options.request_id
+        origin = origin_of(request.origin, context)
         steps: dict[str, ServiceRollout] = {}
         warnings: dict[str, str] = {}
         for number, change in enumerate(request.changes):
@@ -49,7 +50,9 @@ class StackScaling:
             options = replace(
                 request.options, request_id=request_id and f"{request_id}/scale-{number}"
             )
-            step, notes = await self._apply(context, replace(change, options=options))
+            step, notes = await self._apply(
+                context, replace(change, options=options), origin.author
+            )
             steps[step.job_id] = replace(step, digest=digests[step.job_id])
             if notes:
                 warnings[step.job_id] = format_warnings(notes)
@@ -57,7 +60,7 @@ class StackScaling:
             id=core.entropy.uuid(),
             namespace=request.options.namespace,
             stack=request.stack,
-            origin=origin_of(request.origin, context),
+            origin=origin,
             services=tuple(steps.values()),
             is_scaling=True,
         )
@@ -68,7 +71,7 @@ class StackScaling:
         return written(ReleaseResponse(release=shown, warnings=warnings), applied.index)
 
     async def _apply(
-        self, context: CallContext, change: JobScale
+        self, context: CallContext, change: JobScale, author: str
     ) -> tuple[ServiceRollout, list[str]]:
         notes: list[str] = []
 
@@ -76,7 +79,12 @@ class StackScaling:
             notes[:] = await self._enforcement.check(snapshot, job, context.principal)
 
         applied, evaluation = await scale_group(
-            self._core, change.options.namespace, change, check, may_interrupt=_deploys_only_counts
+            self._core,
+            change.options.namespace,
+            change,
+            check,
+            may_interrupt=_deploys_only_counts,
+            author=author,
         )
         step = ServiceRollout(
             job_id=change.job_id,

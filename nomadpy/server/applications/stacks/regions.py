@@ -74,7 +74,10 @@ class RegionalReleases:
                 by_region.setdefault(write.job.get("Region") or self._region, []).append(write)
         return {
             region: replace(
-                request, jobs=tuple(jobs), removed=request.removed if region == self._region else ()
+                request,
+                jobs=tuple(jobs),
+                removed=request.removed if region == self._region else (),
+                expected=request.expected if region == self._region else None,
             )
             for region, jobs in (by_region or {self._region: []}).items()
         }

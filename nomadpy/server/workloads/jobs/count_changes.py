@@ -19,6 +19,7 @@ from nomadpy.scheduler.scaling.registered_counts import scaled_to
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.job_admission.admission import check_registration_enabled
+from nomadpy.server.workloads.jobs.manual_changes import manual_change
 from nomadpy.state.engine.snapshot import Snapshot
 
 ATTEMPTS = 5
@@ -40,18 +41,24 @@ async def scale_group(
     check: Check | None = None,
     *,
     may_interrupt: MayInterrupt = _never,
+    author: str | None = None,
 ) -> tuple[Applied, Evaluation | None]:
-    """Change the count, or record an event only. Raises the errors of Job.Scale, and what Core.propose raises."""
+    """Change the count, or record an event only. Raises the errors of Job.Scale, and what Core.propose raises.
+
+    author: who requested it, or None for the cluster itself.
+    """
     for attempt in range(ATTEMPTS):
         try:
             return await _scaled(
-                core, namespace, request, check, attempt, may_interrupt=may_interrupt
+                core, namespace, request, check, attempt, may_interrupt=may_interrupt, author=author
             )
         except ConflictError:
             # The job changed in the meantime. A request without an index applies to the current job.
             if request.enforce_index is not None:
                 raise
-    return await _scaled(core, namespace, request, check, ATTEMPTS, may_interrupt=may_interrupt)
+    return await _scaled(
+        core, namespace, request, check, ATTEMPTS, may_interrupt=may_interrupt, author=author
+    )
 
 
 async def _scaled(
@@ -62,6 +69,7 @@ async def _scaled(
     attempt: int,
     *,
     may_interrupt: MayInterrupt,
+    author: str | None,
 ) -> tuple[Applied, Evaluation | None]:
     """Scale the current job. Raises ConflictError if it changes before the write."""
     snapshot = core.snapshot()
@@ -103,6 +111,7 @@ async def _scaled(
             event=event,
             evaluation=evaluation,
             enforce_index=enforced,
+            manual_change=None if author is None else manual_change(snapshot, job, "scale", author),
         ),
         # A request ID always gets the same result, and the previous attempt's was a conflict.
         request_id=f"{request_id}/{attempt}" if request_id and attempt else request_id,

@@ -50,6 +50,7 @@ from nomadpy.server.workloads.job_admission.preserved_fields import (
 from nomadpy.server.workloads.job_admission.similar_jobs import SimilarJobs
 from nomadpy.server.workloads.job_admission.single_writers import SingleWriters, check_writers
 from nomadpy.server.workloads.jobs.count_changes import scale_group
+from nomadpy.server.workloads.jobs.manual_changes import author_of, manual_change
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import ALLOCS
 
@@ -86,6 +87,7 @@ class JobWrites:
         if self._changed_since(snapshot, job):
             return await self.register(context, request)
         return await self._put(
+            context,
             job,
             request.options,
             submission=request.submission,
@@ -107,7 +109,9 @@ class JobWrites:
         check_registration_enabled(snapshot)
         counted = with_preserved_fields(job, request, snapshot)
         now_ns = core.clock.now_ns()
-        job = msgspec.structs.replace(counted.job, submit_time=now_ns, status="pending")
+        job = msgspec.structs.replace(
+            counted.job, submit_time=now_ns, status="pending", manual_change=None
+        )
         unmet = await self._enforcement.check(
             snapshot, job, context.principal, override=request.policy_override
         )
@@ -160,6 +164,7 @@ class JobWrites:
 
     async def _put(
         self,
+        context: CallContext,
         job: Job,
         options: WriteOptions,
         *,
@@ -184,6 +189,9 @@ class JobWrites:
                 submission=submission,
                 evaluation=evaluation,
                 enforce_index=enforce_index,
+                manual_change=manual_change(
+                    core.snapshot(), job, "edit", author_of(context.principal)
+                ),
             ),
             request_id=options.request_id,
         )
@@ -225,7 +233,7 @@ class JobWrites:
             )
         )
 
-    async def deregister(self, _: CallContext, request: calls.JobDeregister) -> Answer:
+    async def deregister(self, context: CallContext, request: calls.JobDeregister) -> Answer:
         """Stop or purge a job. An evaluation stops its allocations."""
         core = self._core
         namespace = single(request.options)
@@ -253,6 +261,9 @@ class JobWrites:
                 job_id=request.job_id,
                 purge=request.purge,
                 evaluation=evaluation,
+                manual_change=manual_change(
+                    core.snapshot(), job, "stop", author_of(context.principal)
+                ),
             ),
             request_id=request.options.request_id,
         )
@@ -308,7 +319,9 @@ class JobWrites:
                 snapshot, job, context.principal, override=request.policy_override
             )
 
-        applied, evaluation = await scale_group(self._core, single(request.options), request, check)
+        applied, evaluation = await scale_group(
+            self._core, single(request.options), request, check, author=author_of(context.principal)
+        )
         return written(
             JobRegisterResponse(
                 eval_id=evaluation_of(self._core.snapshot(), evaluation, applied.index),
@@ -357,6 +370,7 @@ class JobWrites:
         if self._changed_since(snapshot, job):
             return await self.revert(context, request)
         return await self._put(
+            context,
             revived,
             request.options,
             submission=snapshot.job_submission(job.namespace, job.id, version),
@@ -381,6 +395,7 @@ class JobWrites:
         warnings += detach_warnings(job, restored)
         warnings += await self._enforcement.check(snapshot, restored, context.principal)
         response = await self._put(
+            context,
             restored,
             request.options,
             submission=snapshot.job_submission(job.namespace, job.id, target.version),

@@ -8,6 +8,8 @@ export interface Printed {
   Warnings: string;
   /** From a dry run that detaches or deletes data. Send it back to accept that. */
   Consent?: string;
+  /** From a deployment's dry run. Send them back to deploy exactly that plan. */
+  Seals?: object[];
 }
 
 export const operation = (name: string, subject: string, namespace: string, query: Record<string, number | string | undefined> = {}): string =>

@@ -11,7 +11,7 @@ export const isCompose = (text: string): boolean => /^\uFEFF?services\s*:/m.test
 
 /** Submit a release, and show the page on which it rolls out. plan: what the user has already seen. */
 export async function deploy(name: string, namespace: string, url: string, body?: object, plan?: Printed): Promise<string> {
-  const result = await put<Printed & { Changed: boolean }>(url, body, { waitMs: 150_000 });
+  const result = await put<Printed & { Changed: boolean }>(url, { ...body, Seals: plan?.Seals }, { waitMs: 150_000 });
   const warnings = result.Warnings.replace(plan?.Warnings ?? "", "").trim();
   if (warnings) announce(warnings, "bad");
   go(applicationLink(name, namespace));
