@@ -18,6 +18,7 @@ from nomadpy.agent.images.archive import load_archive
 from nomadpy.agent.images.blobs import BlobStore, Staging
 from nomadpy.agent.rpc_registry import Registry
 from nomadpy.models.calls.images import (
+    BlobChunk,
     BlobRequest,
     ImageBackupRequest,
     ImageSources,
@@ -25,7 +26,7 @@ from nomadpy.models.calls.images import (
     RegistryLogin,
     SyncResult,
 )
-from nomadpy.models.images import Blob, BlobProgress, Image, LoadPlan
+from nomadpy.models.images import CHUNK_BYTES, Blob, BlobProgress, Image, LoadPlan
 from nomadpy.rpc.caller import Caller, Stream
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import images
@@ -89,6 +90,7 @@ class NodeImages:
     def serve(self, registry: Registry) -> None:
         """Register this node's methods."""
         registry.register(images.WRITE_BLOB, self.write)
+        registry.register(images.READ_CHUNK, self._read_chunk)
         registry.register(images.SYNC, lambda _, sources: self.sync(sources))
         registry.register(images.BACK_UP, self._back_up)
         registry.register_stream(images.READ_BLOB, self.read)
@@ -119,6 +121,14 @@ class NodeImages:
         async for data in self.blobs.read(request.namespace, request.blob, request.offset):
             await stream.send(data)
         await stream.finish()
+
+    async def _read_chunk(self, _: CallContext, request: BlobRequest) -> BlobChunk:
+        payload = bytearray()
+        async for data in self.blobs.read(request.namespace, request.blob, request.offset):
+            payload += data
+            if len(payload) >= CHUNK_BYTES:
+                break
+        return BlobChunk(payload=bytes(payload))
 
     async def sync(self, sources: ImageSources) -> SyncResult:
         """Fetch an image's missing blobs from peers, for about SYNC_S. Raises InvalidRequestError for an invalid image."""

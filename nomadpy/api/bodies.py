@@ -288,7 +288,7 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     if those in Removed were gone. With IgnoreRequests, server errors do not fail the release. With RollbackTo, the jobs that
     others need to complete are scaled to zero unless RunMigrations is set. Without Jobs, the release records the
     stack's jobs as they are. Jobs in other regions become a release there. With Expected, the release is rejected if the
-    stack has changed since that revision.
+    stack has changed since that revision. PromotedFrom describes its source in the history.
     """
 
     stack: str = ""
@@ -301,6 +301,26 @@ class ReleaseRequest(Wire, frozen=True, kw_only=True):
     dry_run: bool = False
     removed: list[str] | None = None
     expected: StackRevision | None = None
+    promoted_from: str = ""
+
+
+class ReleaseRollbackRequest(Wire, frozen=True, kw_only=True):
+    """The body of PUT /v1/releases/rollback. Versions has the stored version of each job to restore, in dependency order."""
+
+    stack: str = ""
+    rollback_to: int = 0
+    versions: dict[str, int] | None = None
+    update_groups: list[list[str]] | None = None
+    run_migrations: bool = False
+    origin: ReleaseOrigin | None = None
+    dry_run: bool = False
+
+
+class PromotionRequest(Wire, frozen=True, kw_only=True):
+    """The body of PUT /v1/stack/{name}/promotions. Target describes where the release was promoted to."""
+
+    release: int = 0
+    target: str = ""
 
 
 class StackSecretsRequest(Wire, frozen=True, kw_only=True):

@@ -419,6 +419,7 @@ COMMANDS: dict[str, Entry] = {
     "stack open": Entry("stack_services", "open_", "Open a service in your browser"),
     "stack plan": Entry("stack_plans", "plan", "Show what `up` would change, and any drift"),
     "stack apply": Entry("stack_plans", "apply", "Deploy exactly a saved plan"),
+    "stack promote": Entry("stack_promotion", "promote", "Deploy a release to another environment"),
     "stack redeploy": Entry("up", "redeploy", "Deploy new variables or images without a checkout"),
     "stack requests": Entry("ingress.traffic", "stack_requests", "List or follow requests"),
     "stack traffic": Entry("ingress.traffic", "stack_traffic", "Show errors and latency by path"),

@@ -405,7 +405,7 @@ class Acl(ConfigBlock, frozen=True, kw_only=True):
     role_ttl: Duration = 30 * SECOND
     replication_token: str = ""
     token_min_expiration_ttl: Duration = _M
-    token_max_expiration_ttl: Duration = 24 * _H
+    token_max_expiration_ttl: Duration = 365 * 24 * _H
 
 
 class Tls(ConfigBlock, frozen=True, kw_only=True):

@@ -204,6 +204,62 @@ def push_archive(client: Client, path: Path, name: str, *, namespace: str = "") 
         return _Upload(client, archive, name, namespace, Cancellation()).run()
 
 
+class StoredImage:
+    """An image in a cluster's store, whose blobs are downloaded as they are read. Members raise CliError."""
+
+    def __init__(self, client: Client, namespace: str, reference: str) -> None:
+        self._client = client
+        self._query = {"namespace": namespace}
+        self._path = f"/v1/image/{reference.removeprefix(PREFIX)}"
+        document = client.get(self._path, self._query, doing=f"reading image {reference}")
+        manifest = msgspec.convert(document, ImageManifest)
+        self.name = manifest.name
+        self.config = manifest.config
+        self.layers = manifest.layers
+
+    def open(self, digest: str) -> _RemoteBlob:
+        """Return a blob as a file. One read returns at most CHUNK_BYTES."""
+        [blob] = {blob for blob in (self.config, *self.layers) if blob.digest == digest}
+        return _RemoteBlob(self._client, f"{self._path}/blob/{digest}", self._query, blob.size)
+
+    def volumes(self) -> tuple[str, ...]:
+        """Return its VOLUME paths."""
+        file = self.open(self.config.digest)
+        text = b"".join(iter(lambda: file.read(CHUNK_BYTES), b""))
+        try:
+            declared = (msgspec.json.decode(text).get("config") or {}).get("Volumes")
+            return tuple(sorted(declared or ()))
+        except (msgspec.DecodeError, AttributeError, TypeError) as error:
+            raise CliError(f"The configuration of image {self.name} is invalid.") from error
+
+    def copy_to(self, target: Client, namespace: str) -> PushedImage:
+        """Upload the blobs that another namespace or cluster lacks. Its nodes verify their digests."""
+        return _Upload(target, self, self.name, namespace, Cancellation()).run()
+
+
+class _RemoteBlob:
+    def __init__(self, client: Client, path: str, query: dict[str, str], size_bytes: int) -> None:
+        self._client = client
+        self._path = path
+        self._query = query
+        self._size_bytes = size_bytes
+        self._offset = 0
+
+    def seek(self, offset: int) -> None:
+        self._offset = offset
+
+    def read(self, max_bytes: int) -> bytes:
+        if self._offset >= self._size_bytes:
+            return b""
+        query = {**self._query, "offset": str(self._offset)}
+        response = self._client.raw("GET", self._path, query=query)
+        if response.status != 200:
+            raise self._client.failed(response, "downloading an image")
+        data = response.body[:max_bytes]
+        self._offset += len(data)
+        return data
+
+
 def valid_name(text: str) -> str:
     """Return `text` if it is a valid image name, and otherwise a similar one."""
     if is_name(text):
@@ -248,7 +304,7 @@ class _Upload:
     def __init__(
         self,
         client: Client,
-        archive: ImageArchive | ImageExport,
+        archive: ImageArchive | ImageExport | StoredImage,
         name: str,
         namespace: str,
         cancellation: Cancellation,

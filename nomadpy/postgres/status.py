@@ -8,17 +8,17 @@ from collections.abc import Iterator
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
-from nomadpy.api_client.routes.jobs import read_health
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.jobs import job_document, read_health
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import format_command
-from nomadpy.api_client.views import views
+from nomadpy.api_client.views import view, views
 from nomadpy.models.access.variable import Variable
 from nomadpy.models.base import Wire
 from nomadpy.models.job_owner import owning_database
 from nomadpy.models.jobs.health import JobHealth
-from nomadpy.models.jobs.job import JobListStub
-from nomadpy.postgres import catalog, control, members, record, volumes
+from nomadpy.models.jobs.job import Job, JobListStub
+from nomadpy.postgres import catalog, control, job, members, record, volumes
 from nomadpy.postgres.members import Member, Replica
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
@@ -26,6 +26,8 @@ from nomadpy.runtime.clock import SystemClock
 _FAILOVER_NS = 60 * 10**9
 """An automatic failover takes less time than this."""
 _MAX_SAMPLE_GAP_S = 100
+_HIDDEN = "(not allowed)"
+"""Stands for a setting that is stored with the database's secrets."""
 
 
 class Listed(Wire, frozen=True):
@@ -98,13 +100,33 @@ def list_databases(client: Client) -> list[Listed]:
                     rows[database.namespace, database.name] = _summary(
                         database, _health(scoped, database)
                     )
-    for job in views(JobListStub, find(client, "/v1/jobs", optional=bool(rows), meta=True)):
-        database_id = owning_database(job)
-        if database_id and not job.parent_id:
-            health = (job.health and job.health.state) or job.status
-            row = Listed(job.id, job.namespace, database_id, health)
-            rows.setdefault((job.namespace, job.id), row)
+    for stub in views(JobListStub, find(client, "/v1/jobs", optional=bool(rows), meta=True)):
+        database_id = owning_database(stub)
+        if database_id and not stub.parent_id:
+            health = (stub.health and stub.health.state) or stub.status
+            row = Listed(stub.id, stub.namespace, database_id, health)
+            rows.setdefault((stub.namespace, stub.id), row)
     return [rows[key] for key in sorted(rows)]
+
+
+def visible_database(client: Client, name: str) -> Database:
+    """Return a database for `read_status`, or what its job shows if the token cannot read its variable. Raises CliError."""
+    try:
+        return control.require(client, name, deployed=False)
+    except ApiError as error:
+        document = job_document(client, name, optional=True) if error.code == 403 else None
+        if document is None or not (database_id := owning_database(view(Job, document))):
+            raise
+    database = Database(
+        name=name,
+        namespace=document["Namespace"],
+        id=database_id,
+        state="ready",
+        replication=_HIDDEN,
+        backup=_HIDDEN,
+    )
+    job.adopt_edits(database, document)
+    return database
 
 
 def read_status(client: Client, database: Database) -> Status:
@@ -137,7 +159,7 @@ def read_status(client: Client, database: Database) -> Status:
         members=rows,
         restorable=periods,
         last_failover_time=max((member.failover_s for member in current), default=0) * 10**9,
-        databases=list(database.accounts_by_name),
+        databases=[] if database.backup == _HIDDEN else list(database.accounts_by_name),
         connections=leader.connections if leader else None,
         connection_limit=leader.connection_limit if leader else None,
         size=leader.size_bytes if leader else None,
@@ -234,6 +256,8 @@ def _summary(database: Database, health: JobHealth) -> Summary:
     replication = "synchronous, strict" if database.members > 2 else "synchronous"
     if database.replication == "async":
         replication = "asynchronous"
+    elif database.replication == _HIDDEN:
+        replication = _HIDDEN
     return Summary(
         name=database.name,
         namespace=database.namespace,

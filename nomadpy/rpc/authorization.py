@@ -24,6 +24,7 @@ from nomadpy.models.allocations.attach import AS_ROOT
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.envelope import ALL_NAMESPACES, DEFAULT_NAMESPACE
 from nomadpy.models.frameworks.framework_calls import AcceptCall
+from nomadpy.models.job_owner import owning_database
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.nodes.host_volume import HostVolume, TaskGroupHostVolumeClaim
 from nomadpy.models.scheduling.deployment import Deployment
@@ -270,6 +271,20 @@ on_deployment = _in_object_namespace(
 of_volume_claim = _in_object_namespace(
     lambda objects, claim_id: objects.volume_claim(claim_id), "id"
 )
+
+
+_DATABASE_REPORTS = ("postgres/local/status.json", "postgres/local/history.json")
+
+
+def on_file(
+    needs: Needs, rights: Rights, request: calls.FileRead, objects: Objects
+) -> calls.FileRead:
+    """Check the allocation's namespace. The status that a database's member reports is as visible as its logs."""
+    alloc = objects.alloc(request.alloc_id)
+    if request.path in _DATABASE_REPORTS and alloc and owning_database(alloc.job):
+        needs = (*needs, "namespace:read-logs")
+    seen: calls.FileRead = on_alloc(needs, rights, request, objects)
+    return seen
 
 
 def exec_in_alloc(

@@ -44,6 +44,11 @@ class StackState(NamedTuple):
         return ReleaseList(releases=self.record.releases, pins=self.record.pins)
 
     @property
+    def has_history(self) -> bool:
+        """Whether the token can read the history, which is part of the record until the servers have moved it."""
+        return self.can_record or self.stored is not None
+
+    @property
     def specs(self) -> list[Job]:
         """The jobs, as structs, in the order in which they were submitted."""
         return sorted(views(Job, self.jobs.values()), key=lambda job: job.submit_time)

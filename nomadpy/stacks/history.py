@@ -27,8 +27,13 @@ class History:
         unfinished: Intent | None = None,
         pins: Mapping[str, ImagePin] | None = None,
         attempts: Sequence[StackRelease] = (),
+        members: Mapping[int, Mapping[str, Sequence[int]]] | None = None,
     ) -> None:
-        """attempts: the releases that the servers carried out, newest first."""
+        """attempts: the releases that the servers carried out, newest first.
+
+        members: the versions of each job by release number, if `versions` lack the secrets that their digests cover.
+        """
+        self._members = members
         self._attempts = attempts
         self._pins = pins or {}
         self.unfinished = unfinished or Intent()
@@ -59,6 +64,9 @@ class History:
         entry, specs = release.jobs.get(job_id), self._specs.get(job_id, [])
         if entry is None:
             return {}
+        if self._members is not None:
+            numbers = self._members.get(release.number, {}).get(job_id, ())
+            return {job.version: job for job, _ in specs if job.version in numbers}
         # An upgrade can add fields to stored jobs, so the recorded version's present digest counts too.
         present = {
             hashed for job, hashed in specs if job.job_modify_index == entry.job_modify_index

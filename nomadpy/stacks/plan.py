@@ -17,6 +17,7 @@ from nomadpy.importers.saved_project import SavedProject
 from nomadpy.importers.service_inputs import ProjectIdentity
 from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
+from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.jobspec.diff_text import diff_lines
 from nomadpy.models.image_pins import PIN_KEY
 from nomadpy.models.images import PREFIX
@@ -54,7 +55,7 @@ from nomadpy.stacks.reporting.diff_summary import summarize
 from nomadpy.stacks.reporting.images import image_notes
 from nomadpy.stacks.reporting.schedules import schedule_notes
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
-from nomadpy.stacks.requests import job_versions
+from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.selection import is_pre_start
 
 _RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
@@ -104,6 +105,9 @@ class Scope(NamedTuple):
     """See `StackRevision.variables`."""
     is_stored: Callable[[str, str | None], bool] = lambda _name, _value: False
     """Whether a variable has the value that the cluster stores for the stack."""
+    versions: Mapping[str, int] | None = None
+    """For a rollback by a token that cannot submit jobs, the stored versions that the servers restore."""
+    promoted_from: str = ""
     expected: StackRevision | None = None
     """The servers reject the release unless the stack is at this revision."""
 
@@ -388,14 +392,17 @@ class StackPlan:
 
 def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) -> StackPlan:
     """Query the cluster for the effects of a deployment, and change nothing. Raises CliError."""
-    checked = check_stack(
-        client,
-        stack,
-        client.listener,
-        prune=scope.prune,
-        keep=scope.keep,
-        namespace=state.namespace,
-    )
+    if scope.versions is None:
+        checked = check_stack(
+            client,
+            stack,
+            client.listener,
+            prune=scope.prune,
+            keep=scope.keep,
+            namespace=state.namespace,
+        )
+    else:
+        checked = CheckedStack(stack, [(job, _visible_changes(state, job)) for job in stack.jobs])
     data = inspect_data(client, state, checked, scope)
     plan = make_plan(state, checked, scope, data, SystemClock.now_ns())
     if not scope.rollback_to:
@@ -413,6 +420,12 @@ def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) ->
     return replace(plan, forecast=forecast_revert(client, state.namespace, checked))
 
 
+def _visible_changes(state: StackState, job: JobText) -> Row:
+    """Return a job's plan as far as its redacted versions show it. They may differ only in what is hidden."""
+    diff = diff_jobs(view(Job, state.jobs[job.id]), view(Job, job.job))
+    return {"Diff": msgspec.to_builtins(diff) | {"Type": "Edited"}}
+
+
 def inspect_data(
     client: Client, state: StackState, checked: CheckedStack, scope: Scope
 ) -> StoredData:
@@ -422,7 +435,8 @@ def inspect_data(
     for job, plan in checked.plans:
         if old := state.jobs.get(job.id):
             data.files[job.id] = changed_files(client, old, job.job, unsaved)
-            if not plan or replaces_allocations(plan) or job.id in scope.unbuilt:
+            is_unknown = not plan or job.id in scope.unbuilt or scope.versions is not None
+            if is_unknown or replaces_allocations(plan):
                 data.discarded.extend(
                     discarded(client, state, old, stack.storage, view(Job, job.job))
                 )

@@ -124,6 +124,13 @@ def uploaded_files(client: Client, job: Job) -> dict[tuple[str, str], bytes]:
     return files
 
 
+def compose_secrets(job: Job) -> set[tuple[str, str]]:
+    """Return the task and container path of each uploaded file that Compose lists under `secrets`."""
+    return {
+        mount for mount, (_, item) in _imported_files(job).items() if not item.startswith("file_")
+    }
+
+
 def changed_files(
     client: Client, old: Job | Row, new: Job | Row, unsaved: dict[str, dict[str, str]] | None = None
 ) -> list[FileChange]:

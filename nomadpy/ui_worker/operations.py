@@ -50,7 +50,7 @@ def _stack(client: Client, request: OperationRequest) -> Row:
             }
             for job, label in running_releases(client, state, history)
         ],
-        "Releases": list_releases(history) if state.can_record else None,
+        "Releases": list_releases(history) if state.has_history else None,
         "Current": [release.number for release in history.releases if history.is_current(release)],
         "RollbackTarget": target.number if target else None,
     }

@@ -1,7 +1,8 @@
-"""Plans, drift, saved plans and the built-in roles. A real agent stores the jobs, but has no Docker to run them."""
+"""Plans, drift, saved plans, promotion and the built-in roles. A real agent stores the jobs, but has no Docker to run them."""
 
 import contextlib
 import json
+import random
 import re
 import subprocess
 
@@ -10,18 +11,24 @@ import pytest
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
+from nomadpy.api_client.views import view
 from nomadpy.importers.target import ImageSource
+from nomadpy.local.images import StoredImage
+from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.secret_references import reference_to
 from nomadpy.sdk.testing import dev_agent
+from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.known_images import build_fingerprints
 from nomadpy.stacks.building.project import plan_project
 from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.planning.report import code_block
 from nomadpy.stacks.release import Deployer
+from nomadpy.stacks.release_files import uploaded_files, with_revealed_values
 from nomadpy.stacks.releases import submission
 from tests.support.checkouts import CONFIG, Checkout
+from tests.support.waiting import wait
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 SERVICE = {"pull_policy": "missing"}
 SECRETS = {"secrets": {"key": {"environment": "KEY"}}}
 WITH_SECRETS = SERVICE | {"environment": ["URL=db://${PASSWORD}"], "secrets": ["key"]}
@@ -58,6 +65,14 @@ class Project(Checkout):
 
     def store(self, *pairs):
         self.cli("stack", "env", "set", self.name, *pairs)
+
+    def release(self, *words):
+        """Deploy services without instances, and wait for the release to pass."""
+        self.up(*words)
+        wait(lambda: self.api.get("/v1/releases", {"stack": self.name})[0]["Phase"] == "done")
+
+    def history(self, *words):
+        return json.loads(self.cli("stack", "history", "-json", *words))
 
     def job(self, service="a"):
         return self.api.get(f"/v1/job/{self.name}-{service}")
@@ -338,3 +353,90 @@ def test_the_web_ui_deploys_only_the_plan_that_was_confirmed(app):
     with pytest.raises(ApiError, match="has changed since this plan"):
         app.api.put(path, form | {"Seals": confirmed}, query)
     assert app.job()["Stop"]
+
+
+IDLE = {"deploy": {"replicas": 0}}
+
+
+def test_a_viewer_sees_the_release_that_on_call_returns_to(app):
+    for password in ("hunter1", "hunter2"):
+        app.define(a=IDLE | {"environment": [f"PASSWORD={password}"]})
+        app.release()
+    viewer = f"-token={app.tokens['viewer']}"
+    assert app.history(viewer, app.name) == app.history(app.name)
+    app.by("viewer", "stack rollback", "-detach", app.name, status=1)
+    app.by("planner", "stack rollback", "-detach", app.name, status=1)
+    app.by("on-call", "up", "-detach", status=1)
+    assert "a: update" in app.by("on-call", "stack rollback", "-detach", app.name)
+    assert app.env() == {"PASSWORD": "hunter1"}
+    newest = app.history(viewer, app.name)[0]
+    assert newest["Description"] == "rollback to 1"
+    assert "on-call" in newest["Author"]
+    assert re.search(rf"{app.name}-a +3 ", app.by("viewer", "stack history", app.name))
+    with app.client("on-call") as client, pytest.raises(ApiError, match="not part of release 1"):
+        body = {"Stack": app.name, "RollbackTo": 1, "Versions": {f"{app.name}-a": 1}}
+        client.put("/v1/releases/rollback", body)
+
+
+def push(app, seed):
+    """Store an image whose layer takes several chunks, and return its reference."""
+    layer = random.Random(seed).randbytes(5 << 19)
+    return DataImages(app.api, "default").upload_layer("app", "app", lambda file: file.write(layer))
+
+
+def test_a_promotion_has_the_same_image_and_the_values_of_another_cluster(
+    app, monkeypatch, tmp_path
+):
+    monkeypatch.setenv("NOMADPY_CONFIG_DIR", str(tmp_path / "config"))
+    image = push(app, 1)
+    app.define(SECRETS, a=IDLE | WITH_SECRETS | {"image": image})
+    app.store("PASSWORD=hunter-staging", "KEY=hunter-staging")
+    app.release()
+    app.define(SECRETS, a=IDLE | WITH_SECRETS | {"image": push(app, 2)})
+    app.release()
+    (app.directory / "compose.yaml").unlink()
+    with dev_agent(CONFIG) as agent, contextlib.closing(Client(agent.settings)) as production:
+        connection = f"-address={agent.settings.address}", f"-token={agent.settings.token}"
+        app.cli("context", "save", *connection, "production")
+        promote = ("stack", "promote", "-detach", "-to-context=production", "-release=1", app.name)
+        app.cli("stack", "env", "set", "-context=production", app.name, "KEY=hunter-live")
+        assert "a value for PASSWORD, but the target has none" in app.cli(*promote, status=1)
+        app.cli("stack", "env", "set", "-context=production", app.name, "PASSWORD=hunter-live")
+        app.cli(*promote)
+        job = with_revealed_values(production, production.get(f"/v1/job/{app.name}-a"))
+        [task] = job["TaskGroups"][0]["Tasks"]
+        assert (task["Config"]["image"], task["Env"]) == (image, {"URL": "db://hunter-live"})
+        copy = StoredImage(production, "default", image)
+        file = copy.open(copy.layers[0].digest)
+        assert b"".join(iter(lambda: file.read(1 << 20), b"")) == random.Random(1).randbytes(
+            5 << 19
+        )
+        [promoted] = production.get(f"/v1/stack/{app.name}")["Releases"]
+    assert promoted["Description"].startswith(f"promoted from release 1 of default/{app.name}")
+    assert app.history(app.name)[1]["Description"].endswith(
+        f"promoted to release 1 of default/{app.name} on production"
+    )
+
+
+def test_a_promotion_leaves_secret_files_and_failed_releases_behind(app):
+    service = IDLE | {"image": push(app, 3), "secrets": ["key"]}
+    sections = {"secrets": {"key": {"file": "key"}}}
+    app.define(sections, a=service)
+    app.write("key", "hunter-staging")
+    app.release()
+    target = f"{app.name}x"
+    promote = ("stack promote", "-detach", f"-to-stack={target}")
+    assert "secret files of its own" in app.by("deployer", *promote, app.name, status=1)
+    app.write("key", "hunter-live")
+    app.by("ci", *promote, "-f=compose.yaml", app.name)
+    job = view(Job, app.api.get(f"/v1/job/{target}-a"))
+    assert list(uploaded_files(app.api, job).values()) == [b"hunter-live"]
+    app.define(sections, a=service | {"deploy": {"replicas": 1}, "user": "1"})
+    app.up()
+    assert "release 2 of" in app.by("ci", *promote, "-f=compose.yaml", app.name, status=1)
+
+
+def test_a_promotion_needs_a_digest_for_every_image(app):
+    app.define(a=IDLE)
+    app.release()
+    assert "no digest for app" in app.cli("stack", "promote", "-to-stack=other", app.name, status=1)

@@ -20,6 +20,7 @@ from authlib.oauth2.rfc7523 import JWTBearerClientAssertion
 from authlib.oauth2.rfc7636 import CodeChallenge
 from authlib.oidc.core import OpenIDCode
 from authlib.oidc.core.models import AuthorizationCodeMixin
+from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
 CLIENT, SECRET = "nomad", "the-client-secret"
@@ -152,7 +153,33 @@ class Provider:
             with protector.acquire("openid") as access:
                 return {"sub": access.user, **self.users[access.user]}
 
+        @app.get("/runner-token")
+        def runner_token() -> Any:
+            """GitHub Actions' token service. The runner's credential is the subject that it gets."""
+            subject = flask.request.headers["Authorization"].removeprefix("Bearer ")
+            return {"value": self.runner_token(subject, flask.request.args["audience"])}
+
         return app
+
+    def runner_token(self, subject: str, audience: str) -> str:
+        """Return an identity token, as a CI system signs it for a job."""
+        now_s = int(time.time())
+        claims = {
+            "iss": self.issuer,
+            "sub": subject,
+            "aud": audience,
+            "iat": now_s,
+            "exp": now_s + self.lifetime_s,
+        }
+        return jwt.encode({"alg": "RS256", "kid": self.key.kid}, claims, self.key)
+
+    def github_variables(self, subject: str) -> dict[str, str]:
+        """Return the environment of a GitHub Actions job that has the id-token permission."""
+        return {
+            "ACTIONS_ID_TOKEN_REQUEST_URL": f"{self.issuer}/runner-token?api-version=2.0",
+            "ACTIONS_ID_TOKEN_REQUEST_TOKEN": subject,
+            "no_proxy": "localhost",
+        }
 
     def _save_token(self, token: dict[str, Any], request: Any) -> None:
         access = Access(user=request.user, scope=token["scope"])

@@ -21,7 +21,7 @@ OMITTED = {
     "Garbage collection and reconciliation run automatically": "client/gc system",
     "Pages get the same facts from usage history, capacity or a job's plan": "operator/utilization validate",
     "It opens a host to a stack, so it is one reviewed command that `up` prints": "grant",
-    "An application's page gets its releases from the stack routes": "release stack stacks/secrets",
+    "An application's page gets its releases from the stack routes": "release stack",
     "Only `up` needs it, before it creates a volume": "client/compose-project",
     "`stack export` streams the archives to a directory, and verifies them there": "client/volume",
     "It sends packets on request, and the UI shows the alert for a broken tunnel": "network/tunnel",

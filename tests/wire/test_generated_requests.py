@@ -68,6 +68,7 @@ NEVER_SUCCEEDS = (
     "/v1/fault/",
     "/v1/backup/",
     "/v1/stack/{name}",
+    "/v1/image/",
     "/v1/acl/role/",
     "/v1/acl/binding-rule/",
     "/v1/scaling/policy/",

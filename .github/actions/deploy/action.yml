@@ -3,7 +3,7 @@ description: Deploy the repository's application. A pull request gets a preview,
 
 inputs:
   context:
-    description: The output of `nomadpy context share`, from a secret.
+    description: The output of `nomadpy context share`. If it was shared with -issuer, the job needs the id-token permission. Otherwise, it is a secret.
     required: true
   directory:
     description: The project's directory.
@@ -52,7 +52,7 @@ runs:
         NOMADPY_CI_STATE: ${{ github.event.pull_request.state }}
       run: |
         if [ -z "$NOMADPY_CI_CONTEXT" ]; then
-          echo "::error::The context is empty. Check the secret's name. Pull requests from forks get no secrets."
+          echo "::error::The context is empty. Check the name of its variable or secret. Pull requests from forks get no secrets."
           exit 1
         fi
         if [ -n "$NOMADPY_CI_SSH_KEY" ] && { [ -z "$NOMADPY_CI_SSH" ] || [ -z "$NOMADPY_CI_KNOWN_HOSTS" ]; }; then
@@ -86,7 +86,7 @@ runs:
           exit 1
         fi
         # A Compose file can read the environment.
-        unset NOMADPY_CI_CONTEXT NOMADPY_CI_SSH_KEY
+        unset NOMADPY_CI_CONTEXT NOMADPY_CI_SSH_KEY ACTIONS_ID_TOKEN_REQUEST_URL ACTIONS_ID_TOKEN_REQUEST_TOKEN
 
         mapfile -t args < <(tr -d '\r' <<<"$NOMADPY_CI_ARGS" | grep .)
         if [ -z "$NOMADPY_CI_NUMBER" ]; then

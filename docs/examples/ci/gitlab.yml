@@ -1,7 +1,12 @@
 # Save this as .gitlab-ci.yml. The runner needs Python, Git and Docker.
-# Set NOMADPY_SOURCE to git+URL@COMMIT. Give each environment its own DEPLOY_CONTEXT variable, and protect production's.
+# Set NOMADPY_SOURCE to git+URL@COMMIT. Give each environment its own DEPLOY_CONTEXT variable. For production, that is the output of
+# nomadpy context share -role ci -issuer gitlab -subject project_path:GROUP/PROJECT:ref_type:branch:ref:main gitlab
+# For previews, share another namespace with the subject project_path:GROUP/PROJECT:*
 # If the runner cannot reach port 4646, also set DEPLOY_SSH, DEPLOY_SSH_KEY and DEPLOY_KNOWN_HOSTS.
 default:
+  id_tokens:
+    NOMADPY_ID_TOKEN:
+      aud: nomadpy
   before_script:
     - tools=$(mktemp -d) && trap 'rm -rf "$tools"' EXIT
     - python3 -m venv "$tools" && "$tools/bin/pip" install --quiet uv
@@ -15,7 +20,7 @@ default:
         set -- -ssh "$DEPLOY_SSH" -ssh-option "IdentityFile=$tools/key" -ssh-option "UserKnownHostsFile=$tools/known_hosts"
       fi
     - printenv DEPLOY_CONTEXT | nomadpy context import -use "$@" -
-    - unset DEPLOY_CONTEXT DEPLOY_SSH_KEY
+    - unset DEPLOY_CONTEXT DEPLOY_SSH_KEY NOMADPY_ID_TOKEN
 
 production:
   script: nomadpy up

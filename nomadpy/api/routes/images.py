@@ -58,6 +58,18 @@ async def upload(api: Api, request: Request) -> Reply:
     return await write_response(request, response, index_header=False)
 
 
+async def download(api: Api, request: Request) -> Reply:
+    """GET /v1/image/:image/blob/:digest: return the chunk that starts at `offset`."""
+    call = ImageChunk(
+        image=request.match_info["image"],
+        digest=request.match_info["digest"],
+        offset=go_int(request.query.get("offset", "0"), "offset"),
+        options=write_options(api, request),
+    )
+    chunk = await api.caller.call(images.DOWNLOAD, call)
+    return Reply(200, {"Content-Type": "application/octet-stream"}, chunk.payload)
+
+
 ROUTES = [
     Route("GET", "/v1/images", reader(images.LIST)),
     Route("PUT POST", "/v1/images", push),
@@ -65,5 +77,7 @@ ROUTES = [
     Route("PUT POST", "/v1/images/resolve", resolve),
     Route("GET", "/v1/images/stack/{name}", reader(images.OF_STACK, switches=("check",))),
     Route("PUT", "/v1/image/{image}/blob/{digest}", upload),
+    Route("GET", "/v1/image/{image}/blob/{digest}", download),
+    Route("GET", "/v1/image/{image}", reader(images.MANIFEST)),
     Route("DELETE", "/v1/image/{image}", writer(images.DELETE)),
 ]

@@ -2,7 +2,14 @@
 
 from typing import Any
 
-from nomadpy.api.bodies import ReleaseJob, ReleaseRequest, ReleaseScaleRequest, StackSecretsRequest
+from nomadpy.api.bodies import (
+    PromotionRequest,
+    ReleaseJob,
+    ReleaseRequest,
+    ReleaseRollbackRequest,
+    ReleaseScaleRequest,
+    StackSecretsRequest,
+)
 from nomadpy.api.context import Api, Route
 from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import as_struct, body_of, raw_body, write_options
@@ -10,7 +17,13 @@ from nomadpy.api.response import write_response
 from nomadpy.api.rpc_handlers import reader, writer
 from nomadpy.models import calls
 from nomadpy.models.envelope import WriteOptions
-from nomadpy.models.stacks.calls import ReleaseScale, ReleaseSubmit, SecretsRequest
+from nomadpy.models.stacks.calls import (
+    PromotionNote,
+    ReleaseRollback,
+    ReleaseScale,
+    ReleaseSubmit,
+    SecretsRequest,
+)
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.rpc.methods import releases
 from nomadpy.runtime.errors import InvalidRequestError
@@ -33,6 +46,7 @@ async def _submit(api: Api, request: Request) -> Reply:
         dry_run=body.dry_run,
         removed=tuple(body.removed or ()),
         expected=body.expected,
+        promoted_from=body.promoted_from,
         options=options,
     )
     return await write_response(request, await api.caller.call(releases.SUBMIT, call))
@@ -73,6 +87,32 @@ async def _scale(api: Api, request: Request) -> Reply:
     return await write_response(request, await api.caller.call(releases.SCALE, call))
 
 
+async def _roll_back(api: Api, request: Request) -> Reply:
+    body = await body_of(api, request, ReleaseRollbackRequest)
+    call = ReleaseRollback(
+        stack=body.stack,
+        rollback_to=body.rollback_to,
+        versions=tuple((body.versions or {}).items()),
+        update_groups=tuple(map(tuple, body.update_groups or ())),
+        run_migrations=body.run_migrations,
+        origin=body.origin or ReleaseOrigin(),
+        dry_run=body.dry_run,
+        options=write_options(api, request),
+    )
+    return await write_response(request, await api.caller.call(releases.ROLLBACK, call))
+
+
+async def _note_promotion(api: Api, request: Request) -> Reply:
+    body = await body_of(api, request, PromotionRequest)
+    call = PromotionNote(
+        stack=request.match_info["name"],
+        release=body.release,
+        target=body.target,
+        options=write_options(api, request),
+    )
+    return await write_response(request, await api.caller.call(releases.NOTE_PROMOTION, call))
+
+
 async def _secrets_request(api: Api, request: Request) -> SecretsRequest:
     body = await body_of(api, request, StackSecretsRequest)
     return SecretsRequest(
@@ -95,6 +135,9 @@ ROUTES = [
     Route("PUT POST", "/v1/stacks/secrets/store", _store_secrets),
     Route("GET", "/v1/stack/{name}", reader(releases.GET_STACK)),
     Route("DELETE", "/v1/stack/{name}", writer(releases.DELETE_STACK)),
+    Route("GET", "/v1/stack/{name}/versions", reader(releases.STACK_VERSIONS)),
+    Route("PUT POST", "/v1/stack/{name}/promotions", _note_promotion),
+    Route("PUT POST", "/v1/releases/rollback", _roll_back),
     Route("GET", "/v1/releases", reader(releases.LIST, words=("stack",))),
     Route("PUT POST", "/v1/releases", _submit),
     Route("PUT POST", "/v1/releases/scale", _scale),

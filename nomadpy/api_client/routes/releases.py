@@ -18,6 +18,28 @@ def submit_release(client: Client, namespace: str, body: dict[str, Any]) -> Rele
     return view(ReleaseResponse, response)
 
 
+def roll_back(client: Client, namespace: str, body: dict[str, Any]) -> ReleaseResponse:
+    """Submit the stored versions of an earlier release's jobs."""
+    query = {"namespace": namespace}
+    return view(
+        ReleaseResponse, client.put("/v1/releases/rollback", body, query, doing="rolling back")
+    )
+
+
+def release_versions(client: Client, namespace: str, name: str) -> dict[int, dict[str, list[int]]]:
+    """Return the versions of each job by release number. The stack must be in the servers' table."""
+    path = f"/v1/stack/{escaped(name)}/versions"
+    listed = client.get(path, {"namespace": namespace}, doing="reading the stack")
+    return {int(number): jobs for number, jobs in listed.items()}
+
+
+def note_promotion(client: Client, namespace: str, name: str, release: int, target: str) -> None:
+    """Record in a stack's history where one of its releases was promoted to."""
+    path = f"/v1/stack/{escaped(name)}/promotions"
+    body = {"Release": release, "Target": target}
+    client.put(path, body, {"namespace": namespace}, doing="recording the promotion")
+
+
 def scale_stack(client: Client, namespace: str, body: dict[str, Any]) -> ReleaseResponse:
     """Submit a change of counts as one release."""
     response = client.put("/v1/releases/scale", body, {"namespace": namespace}, doing="scaling")

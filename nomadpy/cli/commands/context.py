@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from collections.abc import Callable
 from typing import Any
 
 from nomadpy.api_client import contexts
@@ -159,9 +160,14 @@ def from_settings(name: str, settings: Settings) -> Context:
 
 
 def verify_and_save(
-    call: Call, context: Context, *, rename: str = "for this one", known: KnownServers | None = None
+    call: Call,
+    context: Context,
+    *,
+    rename: str = "for this one",
+    known: KnownServers | None = None,
+    log_in: Callable[[Client], str] | None = None,
 ) -> None:
-    """Save a context if the cluster accepts it, following -use, -replace and the SSH flags."""
+    """Save a context if the cluster accepts it, following -use, -replace and the SSH flags. log_in: returns its token."""
     options = ssh_arguments(call.options)
     if destination := call.options.text("ssh", context.ssh):
         from nomadpy.provisioning.ssh import parse_destination
@@ -185,6 +191,8 @@ def verify_and_save(
     try:
         path = "/v1/acl/token/self" if context.token else "/v1/status/leader"
         client.get(path, doing="checking the context")
+        if log_in:
+            context = context._replace(token=log_in(client))
     except CliError as error:
         if not error.has_code("acl-disabled"):
             raise CliError(f"{error}\nThe context was not saved.") from error

@@ -2,6 +2,7 @@
 
 import dataclasses
 import sys
+from collections.abc import Callable
 
 from nomadpy.api_client.errors import UsageError
 from nomadpy.api_client.settings import format_command
@@ -262,8 +263,15 @@ def requested_watch(call: Call) -> WatchMode:
     return watch_mode(monitor, is_interactive=is_terminal(sys.stdout))
 
 
-def deploy(call: Call, plan: StackPlan, mode: WatchMode, *, allow_data_loss: bool = False) -> int:
-    """Show a plan, apply it, follow its release, and return the exit code."""
+def deploy(
+    call: Call,
+    plan: StackPlan,
+    mode: WatchMode,
+    *,
+    allow_data_loss: bool = False,
+    on_success: Callable[[int], object] = lambda _number: None,
+) -> int:
+    """Show a plan, apply it, follow its release, and return the exit code. on_success: gets the release's number."""
     scope = plan.scope._replace(ignore_requests=call.options.on("ignore-requests"))
     plan = dataclasses.replace(plan, scope=scope)
     stack, deployer = plan.checked.stack, Deployer(call.client, plan)
@@ -292,6 +300,7 @@ def deploy(call: Call, plan: StackPlan, mode: WatchMode, *, allow_data_loss: boo
         label = f" release {deployer.number}" if deployer.number else ""
         call.client.warn(f'\nStack "{stack.name}" did not deploy{label}. {advice}')
         return status
+    on_success(deployer.number)
     is_watched = deployer.release is not None and deployer.release.phase == "watch"
     show_success(call, plan, is_watched=is_watched)
     return 0

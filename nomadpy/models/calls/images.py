@@ -37,6 +37,12 @@ class ImageChunk(Call, frozen=True, kw_only=True, omit_defaults=True):
     options: WriteOptions = WriteOptions()
 
 
+class BlobChunk(Call, frozen=True, kw_only=True):
+    """At most CHUNK_BYTES of a blob."""
+
+    payload: bytes
+
+
 class NodeImagesRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
     """A client's request. To locate an image, it also names the allocation that needs it."""
 

@@ -14,7 +14,7 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
 
     jobs: in dependency order. update_groups: the IDs of jobs that update one at a time. removed: for a dry run, the jobs that
     the submitter removes first. run_migrations: a rollback runs the migrations among its jobs instead of skipping them.
-    expected: the release is rejected unless the stack is at this revision.
+    expected: the release is rejected unless the stack is at this revision. promoted_from: its source, for the history.
     """
 
     stack: str
@@ -27,6 +27,29 @@ class ReleaseSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     dry_run: bool = False
     removed: tuple[str, ...] = ()
     expected: StackRevision | None = None
+    promoted_from: str = ""
+    options: WriteOptions = WriteOptions()
+
+
+class ReleaseRollback(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Release.Rollback. versions: the stored version of each job to restore, in dependency order. See also ReleaseSubmit."""
+
+    stack: str
+    rollback_to: int
+    versions: tuple[tuple[str, int], ...] = ()
+    update_groups: tuple[tuple[str, ...], ...] = ()
+    run_migrations: bool = False
+    origin: ReleaseOrigin = ReleaseOrigin()
+    dry_run: bool = False
+    options: WriteOptions = WriteOptions()
+
+
+class PromotionNote(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Stack.NotePromotion. target: where the release was promoted to."""
+
+    stack: str
+    release: int
+    target: str
     options: WriteOptions = WriteOptions()
 
 

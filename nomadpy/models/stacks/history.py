@@ -27,6 +27,7 @@ ROLLED_BACK = "rolled back"
 SUPERSEDED = "superseded"
 _MAX_VARIABLE_BYTES = 64 * 1024
 MAX_RELEASES = 10
+_MAX_REMARKS = 4
 
 
 _NOT_SPECIFICATION = frozenset(
@@ -128,6 +129,13 @@ def add_release(
     )
     if len(record.releases) > MAX_RELEASES:
         drop_oldest_release(record)
+
+
+def add_remark(release: Release, remark: str) -> None:
+    """Add a clause to a release's description, unless it is there. Only the first clause and the latest few are kept."""
+    first, *later = clauses = release.description.split("; ")
+    if remark not in clauses:
+        release.description = "; ".join([first, *[*later, remark][-_MAX_REMARKS:]])
 
 
 def abandon_after(record: HasReleases, number: int) -> None:

@@ -6,7 +6,7 @@ from nomadpy.models.calls import volume_replicas as replicas
 from nomadpy.models.calls.to_agents import PortForwardStart
 from nomadpy.models.nodes.volume_conflict import AcceptRequest
 from nomadpy.models.nodes.volume_contents import InspectReply, InspectRequest
-from nomadpy.rpc.authorization import exec_in_alloc, exec_in_every_task, on_alloc
+from nomadpy.rpc.authorization import exec_in_alloc, exec_in_every_task, on_alloc, on_file
 from nomadpy.rpc.method import AGENTS, SERVERS, Method, StreamMethod, on_node, stream_on_node
 
 STATS = on_node("Client.Stats", calls.NodeRead, "node:read")
@@ -49,7 +49,7 @@ ALLOC_PORT_FORWARD = stream_on_node(
 
 LIST_FILES = on_node("FS.List", calls.FileRead, "namespace:read-fs", authorize=on_alloc)
 STAT_FILE = on_node("FS.Stat", calls.FileRead, "namespace:read-fs", authorize=on_alloc)
-CAT_FILE = stream_on_node("FS.Cat", calls.FileRead, "namespace:read-fs", authorize=on_alloc)
+CAT_FILE = stream_on_node("FS.Cat", calls.FileRead, "namespace:read-fs", authorize=on_file)
 READ_FILE_AT = stream_on_node("FS.ReadAt", calls.FileRead, "namespace:read-fs", authorize=on_alloc)
 STREAM_FILE = stream_on_node("FS.Stream", calls.FileRead, "namespace:read-fs", authorize=on_alloc)
 LOGS = stream_on_node(

@@ -17,6 +17,15 @@ UPLOAD = Method(
     where="any",
     needs=("namespace:submit-job",),
 )
+MANIFEST = read("Image.Manifest", "namespace:read-job")
+DOWNLOAD = Method(
+    name="Image.Download",
+    request=images.ImageChunk,
+    reply=images.BlobChunk,
+    where="any",
+    needs=("namespace:submit-job",),
+)
+"""Whoever can submit a job can also run the image, and so read its files."""
 LOOKUP = Method(
     name="Image.Lookup",
     request=images.ImageLookupRequest,
@@ -73,6 +82,13 @@ WRITE_BLOB = Method(
     name="ClientImage.Write",
     request=images.BlobRequest,
     reply=BlobProgress,
+    where="node",
+    roles=SERVERS,
+)
+READ_CHUNK = Method(
+    name="ClientImage.ReadChunk",
+    request=images.BlobRequest,
+    reply=images.BlobChunk,
     where="node",
     roles=SERVERS,
 )

@@ -4,6 +4,8 @@ from nomadpy.models.calls import Write
 from nomadpy.models.stacks.calls import (
     InstanceProbe,
     PageStatuses,
+    PromotionNote,
+    ReleaseRollback,
     ReleaseScale,
     ReleaseSubmit,
     SecretsRequest,
@@ -26,6 +28,11 @@ SUBMIT = write(
     slow=True,
 )
 GET_STACK = read("Stack.Get", "namespace:read-job")
+ROLLBACK = write(
+    "Release.Rollback", ReleaseRollback, "namespace:submit-job", "namespace:revert-job", slow=True
+)
+STACK_VERSIONS = read("Stack.Versions", "namespace:read-job")
+NOTE_PROMOTION = write("Stack.NotePromotion", PromotionNote, "namespace:submit-job")
 DELETE_STACK = write("Stack.Delete", Write, "namespace:submit-job", "namespace:purge-job")
 MATCH_SECRETS = write(
     "Stack.MatchSecrets",

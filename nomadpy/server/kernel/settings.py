@@ -190,7 +190,7 @@ class ServerSettings(ServerOptions, msgspec.Struct, frozen=True, kw_only=True):
     ingress_tags: tuple[str, ...] = ()
     """The load balancers whose service tags create ingress routes: traefik and fabio."""
     token_min_ttl_s: float = 60.0
-    token_max_ttl_s: float = 86_400.0
+    token_max_ttl_s: float = 365 * 86_400.0
     acl_token_gc_s: float = _BLOCK.acl_token_gc_threshold / 1e9
     event_buffer_size: int = _BLOCK.event_buffer_size
     acme: AcmeBlock | None = None

@@ -36,7 +36,7 @@ from nomadpy.stacks.requests import create_namespace
 MAX_ENTRIES = 500_000
 WHITEOUT = ".wh."
 """In an image layer, a name with this prefix deletes a file instead of creating one."""
-_SECRET_NAME = re.compile(
+SECRET_NAME = re.compile(
     r"\.env|\.htpasswd|id_(rsa|ecdsa|ed25519)|.*\.(key|p12|pfx|jks)|.*(?<!pub)(?<!public)key\d*\.pem",
     re.IGNORECASE,
 )
@@ -139,7 +139,7 @@ def _scan(path: str) -> tuple[Tree, str]:
             _add_entry(digest, name, file, status)
     except OSError as error:
         return Tree(problem=f"{error.filename}: {error.strerror}"), ""
-    secrets = (name for name, _, _ in entries if _SECRET_NAME.fullmatch(os.path.basename(name)))
+    secrets = (name for name, _, _ in entries if SECRET_NAME.fullmatch(os.path.basename(name)))
     return Tree(digest.exact, total_bytes, secret=next(secrets, "")), digest.contents
 
 

@@ -9,7 +9,6 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.lookups import find
-from nomadpy.api_client.routes.variables import read_variable
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -31,7 +30,9 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.status import require_history, without_job_versions
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.release_files import edited_variables, imported_paths
+from nomadpy.stacks.releases.submission import admit
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
+from nomadpy.stacks.secrets import read_secret
 from nomadpy.stacks.selection import dependencies, job_of_service
 
 
@@ -53,9 +54,11 @@ def plan_rollback(
     if lock:
         lock.acquire(state.namespace, state.name)
         state, known = require_history(client, name)
-    if placeholders(state.jobs):
-        # Versions that differ only in hidden values would look the same.
-        advice = f'The token needs submit-job in namespace "{state.namespace}".'
+    is_redacted = bool(placeholders(state.jobs))
+    if not state.can_record or (is_redacted and (prune or state.stored is None)):
+        advice = (
+            f'The token needs submit-job and the stack\'s record in namespace "{state.namespace}".'
+        )
         raise ApiError(403, "Permission denied", "rolling back", advice)
     if number is None:
         target, description = known.rollback_target(), "earlier good release"
@@ -98,7 +101,19 @@ def plan_rollback(
         lock=lock,
         runs_migrations=run_migrations,
     )
-    return plan_stack(client, state, Stack(state.name, jobs, [], []), scope)
+    stack = Stack(state.name, jobs, [], [])
+    if not is_redacted:
+        try:
+            return plan_stack(client, state, stack, scope)
+        except CliError as error:
+            is_denied = isinstance(error.__cause__, ApiError) and error.__cause__.code == 403
+            if prune or not is_denied:
+                raise
+    # With revert-job, the servers submit the stored versions on the token's behalf.
+    versions = {job.id: job.job["Version"] for job in jobs}
+    plan = plan_stack(client, state, stack, scope._replace(versions=versions))
+    admit(client, plan)
+    return plan
 
 
 def _failing_services(client: Client, state: StackState) -> list[str]:
@@ -194,7 +209,7 @@ def _obstacles(client: Client, state: StackState, job: Row) -> list[str]:
     problems += [
         f'its files in the variable "{path}" have been deleted'
         for path in imported_paths(job)
-        if read_variable(client, path, state.namespace) is None
+        if read_secret(client, path, state.namespace) is None
     ]
     return problems
 

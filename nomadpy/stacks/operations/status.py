@@ -8,7 +8,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError, UsageError
-from nomadpy.api_client.routes.releases import stack_releases
+from nomadpy.api_client.routes.releases import release_versions, stack_releases
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.model import slug
 from nomadpy.jobspec.children import is_parent
@@ -25,6 +25,7 @@ from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.stacks.history import FAILED
 from nomadpy.models.stacks.release import ReleaseOrigin
 from nomadpy.models.stacks.variables import record_path
+from nomadpy.models.user_secrets import placeholders
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.stacks.data_changes import unsaved_data
 from nomadpy.stacks.deployed import StackState, read_stack
@@ -167,9 +168,9 @@ def require_jobs(client: Client, name: str) -> list[JobListStub]:
 
 
 def require_history(client: Client, name: str) -> tuple[StackState, History]:
-    """Return a stack in the client's namespace. Raises CliError unless it exists and its record is readable."""
+    """Return a stack in the client's namespace. Raises CliError unless it exists and its history is readable."""
     state = _require_stack(client, name)
-    if not state.can_record:
+    if not state.has_history:
         raise CliError(
             f'This token cannot read the stack\'s record in "{record_path(state.name)}".'
         )
@@ -189,12 +190,14 @@ def read_history(client: Client, state: StackState) -> History:
     """Return a stack's releases with its jobs' versions."""
     versions = {job_id: job_versions(client, state.namespace, job_id) for job_id in state.jobs}
     history = state.history
+    is_redacted = state.stored is not None and bool(placeholders(versions))
     return History(
         history.releases,
         {job_id: retained for job_id, retained in versions.items() if retained},
         state.record.unfinished,
         history.pins,
         stack_releases(client, state.namespace, state.name),
+        release_versions(client, state.namespace, state.name) if is_redacted else None,
     )
 
 

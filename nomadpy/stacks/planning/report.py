@@ -65,7 +65,7 @@ def report_of(plan: StackPlan, settings: Settings, *, allow_data_loss: bool = Fa
         )
         for change in plan.changes
     )
-    unset = _unset_variables(plan)
+    unset = unset_variables(plan)
     notes = [*plan.describe_order(), *plan.forecast.summary(), *plan.describe_drift()]
     if unset:
         notes.append(f"Not set: {in_sentence(unset)}. Store secrets with `nomadpy stack env set`.")
@@ -133,8 +133,8 @@ def _service_lines(report: PlanReport) -> list[str]:
     return lines
 
 
-def _unset_variables(plan: StackPlan) -> list[str]:
-    """A name in lowercase is left out, because the text after a $ may be part of a password."""
+def unset_variables(plan: StackPlan) -> list[str]:
+    """Return those without a value or a default. Lowercase names are left out, because the text after a $ may be a password."""
     storage = plan.checked.stack.storage
     checkouts = storage.checkouts.values() if storage else ()
     return sorted(

@@ -9,6 +9,7 @@ import dataclasses
 import hashlib
 import json
 import re
+from collections.abc import Mapping
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -194,7 +195,9 @@ def _local_inputs(plan: StackPlan) -> list[str]:
     inputs = [hashlib.sha256(content).hexdigest() for content in project.contents.values()]
     inputs += [tree.digest for tree in project.trees.values()]
     for task, checkout in storage.checkouts.items():
-        for values in (checkout.inputs.variables, *checkout.inputs.env_files.values()):
+        tables: list[Mapping[str, str | None]] = [checkout.inputs.variables]
+        tables += checkout.inputs.env_files.values()
+        for values in tables:
             inputs += [
                 f"{task} {name}={value}"
                 for name, value in values.items()

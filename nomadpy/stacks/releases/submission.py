@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.monitoring.command_lock import local_user
-from nomadpy.api_client.routes.releases import submit_release
+from nomadpy.api_client.routes.releases import roll_back, submit_release
 from nomadpy.importers.jobs.stack import JobText
 from nomadpy.models.stacks.release import ReleaseResponse, ServiceRollout, StackRevision
 from nomadpy.runtime.printable import one_line
@@ -23,7 +23,7 @@ def admit(client: Client, plan: StackPlan) -> ReleaseResponse:
     if not _is_release(plan):
         return ReleaseResponse()
     request = _request(plan, plan.scope.expected) | {"DryRun": True, "Removed": _removed(plan)}
-    return submit_release(client, plan.state.namespace, request)
+    return _send(client, plan, request)
 
 
 def check_revision(client: Client, plan: StackPlan) -> None:
@@ -41,7 +41,7 @@ def submit(client: Client, plan: StackPlan) -> tuple[ReleaseResponse, list[tuple
         return ReleaseResponse(), []
     jobs = plan.checked.stack.jobs
     request = _request(plan, _after_preparation(client, plan))
-    response = submit_release(client, plan.state.namespace, request)
+    response = _send(client, plan, request)
     steps = response.release.services if response.release else ()
     started = {step.job_id for step in steps if step.index}
     quiet = {change.job for change in plan.changes if change.action in ("unchanged", "run again")}
@@ -74,6 +74,14 @@ def as_registrations(
         }
         registered.append((job, row))
     return registered
+
+
+def _send(client: Client, plan: StackPlan, request: Row) -> ReleaseResponse:
+    if plan.scope.versions is None:
+        return submit_release(client, plan.state.namespace, request)
+    fields = ("Stack", "RollbackTo", "UpdateGroups", "RunMigrations", "Origin", "DryRun")
+    body = {name: request[name] for name in fields if name in request}
+    return roll_back(client, plan.state.namespace, body | {"Versions": dict(plan.scope.versions)})
 
 
 def _is_release(plan: StackPlan) -> bool:
@@ -114,5 +122,6 @@ def _request(plan: StackPlan, expected: StackRevision | None) -> Row:
         "RunMigrations": plan.scope.runs_migrations,
         "IgnoreRequests": plan.scope.ignore_requests,
         "Origin": msgspec.to_builtins(origin),
+        "PromotedFrom": plan.scope.promoted_from,
         "Expected": msgspec.to_builtins(expected),
     }

@@ -11,7 +11,7 @@ from nomadpy.postgres import (
     volumes,
 )
 from nomadpy.postgres.record import Database
-from nomadpy.postgres.status import Summary, list_databases, read_status
+from nomadpy.postgres.status import Summary, list_databases, read_status, visible_database
 from nomadpy.runtime.printable import each_line, size
 
 
@@ -25,7 +25,7 @@ from nomadpy.runtime.printable import each_line, size
 def status(call: Call) -> int:
     """Show or list databases."""
     if call.operands:
-        show_status(call, control.require(call.client, call.operand(), deployed=False))
+        show_status(call, visible_database(call.client, call.operand()))
         return 0
     rows = msgspec.to_builtins(list_databases(call.client))
     if call.formatted(rows):

@@ -21,6 +21,7 @@ from nomadpy.models.stacks.history import (
     ReleaseList,
     abandon_after,
     add_release,
+    add_remark,
     job_digest,
     job_document,
 )
@@ -73,7 +74,12 @@ def draft(
 
 
 def numbered(
-    row: StoredRelease, history: ReleaseList, previous: StoredRelease | None, state: Snapshot
+    row: StoredRelease,
+    history: ReleaseList,
+    previous: StoredRelease | None,
+    state: Snapshot,
+    *,
+    promoted_from: str = "",
 ) -> StoredRelease:
     """Add a release to `history`, and return it with its number and its fallback."""
     release = row.release
@@ -89,6 +95,8 @@ def numbered(
             jobs[job_id] = replace(staged.job, job_modify_index=state.index + 1)
     abandon_after(history, release.rollback_to)
     description = f"rollback to {release.rollback_to}" if release.rollback_to else ""
+    if promoted_from:
+        description = f"promoted from {promoted_from}"
     changed = [step.job_id for step in release.services if step.changed]
     follows_failure = any(entry.status == FAILED for entry in history.releases[-1:])
     # Deploying a reverted release again changes what runs, so it gets a line of its own.
@@ -101,6 +109,9 @@ def numbered(
         changed=changed if follows_failure else None,
     )
     entry = history.releases[-1]
+    if promoted_from:
+        # A promotion that changes no job has no entry of its own.
+        add_remark(entry, description)
     good = releases.passed(state, release.namespace, release.stack, history)
     was_deployed = entry in good
     if not was_deployed:

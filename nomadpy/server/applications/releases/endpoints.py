@@ -1,4 +1,4 @@
-"""Release.Submit, Release.Get and Release.List."""
+"""Release.Submit, Release.Rollback, Release.Get and Release.List."""
 
 import asyncio
 import functools
@@ -15,7 +15,7 @@ from nomadpy.jobspec.validation.error_list import format_warnings
 from nomadpy.models import calls
 from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.stack_meta import STACK_KEY
-from nomadpy.models.stacks.calls import ReleaseSubmit
+from nomadpy.models.stacks.calls import ReleaseRollback, ReleaseSubmit
 from nomadpy.models.stacks.history import job_digest
 from nomadpy.models.stacks.parts import PARTS_FORMAT
 from nomadpy.models.stacks.release import (
@@ -43,6 +43,7 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.server.access.variables.endpoints import path_error
 from nomadpy.server.access.variables.stored_items import variable_reader
 from nomadpy.server.applications.releases.drafting import draft, numbered
+from nomadpy.server.applications.releases.earlier_versions import as_submission
 from nomadpy.server.applications.releases.observing.baseline import with_baseline
 from nomadpy.server.applications.releases.plain_volumes import with_plain_volumes
 from nomadpy.server.applications.releases.progress import Observed
@@ -78,6 +79,7 @@ class Releases:
         self._core = services.core
         self._job_writes = job_writes
         services.router.register(methods.SUBMIT, self.submit)
+        services.router.register(methods.ROLLBACK, self.rollback)
         services.router.register(methods.GET, self.get)
         services.router.register(methods.LIST, self.list)
 
@@ -136,6 +138,16 @@ class Releases:
                 continue
         return await self._submit(context, request, request_id)
 
+    async def rollback(self, context: CallContext, request: ReleaseRollback) -> Answer:
+        """Submit an earlier release's stored jobs, which the caller need not be able to read or write."""
+        state = self._core.snapshot()
+        rights = context.principal.rights
+        require_format("a rollback by this token", STACKS_FORMAT, state.log_format())
+        answer = await self.submit(context, as_submission(request, state, rights))
+        response = msgspec.json.decode(answer.body, type=ReleaseResponse)
+        shown = ReleaseResponse(release=SecretsView(rights).show(response.release))
+        return written(shown, answer.index)
+
     async def _submit(
         self, context: CallContext, request: ReleaseSubmit, request_id: str
     ) -> Answer:
@@ -171,7 +183,8 @@ class Releases:
         )
         if state.log_format() >= STACKS_FORMAT or (may_access("read") and may_access("write")):
             editor = RecordEditor(self._services, namespace, request.stack)
-            row = numbered(row, editor.history, previous, state)
+            source = one_line(request.promoted_from[:MAX_TEXT])
+            row = numbered(row, editor.history, previous, state, promoted_from=source)
             row = replace(
                 row, fallback=await self._admitted(context, namespace, state, row.fallback)
             )

@@ -18,6 +18,7 @@ from nomadpy.feature_state.images import (
 from nomadpy.models import calls
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.calls.images import (
+    BlobChunk,
     BlobRequest,
     ImageChunk,
     ImageLookupRequest,
@@ -33,8 +34,10 @@ from nomadpy.models.image_pins import pins_of
 from nomadpy.models.images import (
     MAX_LAYERS,
     PREFIX,
+    Blob,
     BlobProgress,
     Image,
+    ImageManifest,
     ImageStub,
     ImageTarget,
     PushStatus,
@@ -84,6 +87,8 @@ class Images:
         register(images.LOGIN, self.login)
         register(images.PUSH, self.push)
         register(images.UPLOAD, self.upload)
+        register(images.MANIFEST, self.manifest)
+        register(images.DOWNLOAD, self.download)
         register(images.DELETE, self.delete)
         register(images.LOCATE, self.locate)
         register(images.RETAINED, self.retained)
@@ -199,9 +204,7 @@ class Images:
         """Append a chunk to a blob, if it starts where the stored part ends."""
         await self._queries.consistent()
         image = _find(self._core.snapshot(), request.options.namespace, PREFIX + request.image)
-        blob = next((blob for blob in image.blobs if blob.digest == request.digest), None)
-        if blob is None:
-            raise NotFoundError(f"image {image.reference} has no blob {request.digest[:80]!r}")
+        blob = _blob_of(image, request.digest)
         if not image.upload_node:
             # Another push of the same image has finished.
             return written(BlobProgress(offset=blob.size))
@@ -216,6 +219,36 @@ class Images:
             return written(await self._router.call(images.WRITE_BLOB, write))
         except (NotFoundError, UnreachableError) as error:
             raise ConflictError(f"{error.message}; push the image again", status=503) from error
+
+    async def manifest(self, _: CallContext, request: calls.Read) -> Answer:
+        """Return an image's blobs."""
+
+        def read(snapshot: Snapshot) -> Found:
+            image = _find(snapshot, request.options.namespace, PREFIX + request.id)
+            config, *layers = image.blobs
+            manifest = ImageManifest(name=image.name, config=config, layers=layers)
+            return Found(index=image.modify_index, value=manifest)
+
+        return await self._queries.answer(request.options, [("table", IMAGES.name)], read)
+
+    async def download(self, _: CallContext, request: ImageChunk) -> BlobChunk:
+        """Return the chunk of a blob that starts at an offset, from the first node that can read it."""
+        await self._queries.consistent()
+        snapshot = self._core.snapshot()
+        image = _find(snapshot, request.options.namespace, PREFIX + request.image)
+        blob = _blob_of(image, request.digest)
+        if not 0 <= request.offset < blob.size:
+            raise InvalidRequestError(f"offset must be between 0 and {blob.size - 1}")
+        problem = "no ready node stores it"
+        for node_id in decide.ready_nodes(snapshot, image)[:PUSH_ATTEMPTS]:
+            read = BlobRequest(
+                node_id=node_id, namespace=image.namespace, blob=blob, offset=request.offset
+            )
+            try:
+                return await self._router.call(images.READ_CHUNK, read, timeout_s=SYNC_TIMEOUT_S)
+            except NomadError as error:
+                problem = error.message
+        raise ConflictError(f"cannot read image {image.reference}: {problem}", status=503)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an image that no job uses."""
@@ -273,6 +306,13 @@ def _find(snapshot: Snapshot, namespace: str, text: str) -> Image:
     if image is None:
         raise NotFoundError(not_pushed(text, namespace))
     return image
+
+
+def _blob_of(image: Image, digest: str) -> Blob:
+    blob = next((blob for blob in image.blobs if blob.digest == digest), None)
+    if blob is None:
+        raise NotFoundError(f"image {image.reference} has no blob {digest[:80]!r}")
+    return blob
 
 
 def _users(snapshot: Snapshot, namespace: str) -> dict[str, list[str]]:

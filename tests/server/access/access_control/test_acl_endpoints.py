@@ -209,8 +209,8 @@ async def test_a_token_has_its_times_as_text_and_its_roles_by_name() -> None:
             ["expiration time cannot be less than 1m0s in the future (was 1s)"],
         ),
         (
-            {"expiration_ttl": 1500 * MINUTE},
-            ["expiration time cannot be more than 24h0m0s in the future (was 25h0m0s)"],
+            {"expiration_ttl": 8761 * 60 * MINUTE},
+            ["expiration time cannot be more than 8760h0m0s in the future (was 8761h0m0s)"],
         ),
         (
             {"expiration_ttl": -MINUTE},

@@ -136,9 +136,9 @@ async def test_token_name_and_locality_come_from_the_auth_method() -> None:
 
 async def test_token_ttl_is_capped_by_the_current_server_limit() -> None:
     async with cluster() as c:
-        await c.core.propose(ACLAuthMethodUpsert(methods=[_with(CI, max_token_ttl=HOUR * 90)]))
+        await c.core.propose(ACLAuthMethodUpsert(methods=[_with(CI, max_token_ttl=HOUR * 9000)]))
         await c.rule(bind_name="deploy")
-        assert (await c.log_in())["ExpirationTTL"] == "24h0m0s"
+        assert (await c.log_in())["ExpirationTTL"] == "8760h0m0s"
 
 
 async def test_login_without_a_matching_rule_gets_nothing() -> None:
