@@ -1,10 +1,9 @@
 """Work out what deploying a stack changes, and reject a plan that would lose data without the user's consent."""
 
 import functools
-import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -19,7 +18,6 @@ from nomadpy.importers.stack_storage import StackStorage, base_name
 from nomadpy.jobspec.data_mounts import DataMount, data_mounts
 from nomadpy.jobspec.diff import diff_jobs
 from nomadpy.jobspec.diff_text import diff_lines
-from nomadpy.models.image_pins import PIN_KEY
 from nomadpy.models.images import PREFIX
 from nomadpy.models.jobs.diff import JobDiff
 from nomadpy.models.jobs.health import SUCCEEDED
@@ -27,7 +25,6 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.stack_meta import is_converted
 from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.stacks.release import ReleaseOrigin, StackRevision
-from nomadpy.models.user_secrets import JobRedactor
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import each_line
 from nomadpy.stacks.apply import CheckedStack, check_stack, has_pending_uploads, obsolete_note
@@ -47,6 +44,7 @@ from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.jobs import stack_jobs, task_names
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.planning.drift import Drift, find_drift
+from nomadpy.stacks.planning.masking import masked_diff
 from nomadpy.stacks.record import has_unfinished_restore
 from nomadpy.stacks.release_files import FileChange, changed_files
 from nomadpy.stacks.releases.forecast import RevertForecast, forecast_revert
@@ -57,19 +55,6 @@ from nomadpy.stacks.reporting.schedules import schedule_notes
 from nomadpy.stacks.reporting.shared_volumes import overlap_notes
 from nomadpy.stacks.requests import Row, job_versions
 from nomadpy.stacks.selection import is_pre_start
-
-_RELEASE = re.compile(r"/~[0-9a-f]{12}(`|$)")
-_HIDDEN = (
-    "env[",
-    "args",
-    "command",
-    "entrypoint",
-    "labels",
-    "embeddedtmpl",
-    "post_start",
-    "pre_stop",
-)
-
 
 Action = Literal["create", "update", "restart", "rebuild", "run again", "unchanged", "remove"]
 Loss = Detached | Discarded
@@ -525,11 +510,7 @@ def make_plan(
         notes += schedule_notes(old, job.job, now_ns) if now_ns else ()
         notes += _new_volumes(new, checked.stack.storage)
         notes += overlap_notes(new) if action in ("create", "update") else ()
-        diff = (
-            view(JobDiff, _masked(plan["Diff"], _secret_texts(old, new)))
-            if action == "update"
-            else None
-        )
+        diff = masked_diff(plan["Diff"], old, new) if action == "update" else None
         left = [loss for loss in left_behind(state, new) if _volume_of(loss) not in data.superseded]
         changes.append(JobChange(job.id, action, [*losses(old, new), *left], notes, diff))
     removed = (deployed[job_id] for job_id in scope.removed(state, checked.stack))
@@ -580,54 +561,3 @@ def _changed_uploads(old: Job, new: Job, superseded: Collection[str]) -> list[st
         if (previous := before.get(task, {}).get(target, backing)) != backing
         and (backing.source.startswith(PREFIX) or previous.source in superseded)
     ]
-
-
-def _secret_texts(*jobs: Job) -> set[str]:
-    """Return the values in the jobs that a viewer cannot see."""
-    return set(_texts(msgspec.to_builtins(jobs))) - set(
-        _texts(msgspec.to_builtins(JobRedactor().redact(jobs)))
-    )
-
-
-def _texts(document: Any) -> Iterator[str]:
-    if isinstance(document, str):
-        yield document
-    elif isinstance(document, dict | list | tuple):
-        for part in document.values() if isinstance(document, dict) else document:
-            yield from _texts(part)
-
-
-def _masked(part: Any, secrets: Collection[str]) -> Any:
-    """Return a diff without the secrets, or any value that often comes from a file of secrets such as `.env`."""
-    if isinstance(part, list):
-        return [
-            _masked(item, secrets)
-            for item in part
-            if not (_only_changes_variable(item) or _is_pin(item))
-        ]
-    if not isinstance(part, dict):
-        return part
-    name = str(part.get("Name")).lower()
-    is_secret = any(part.get(key) in secrets for key in ("Old", "New"))
-    if is_secret or name.startswith(_HIDDEN) or (name.startswith("image_mount") and "key" in name):
-        return part | {key: "(hidden)" for key in ("Old", "New") if part.get(key)}
-    return {key: _masked(value, secrets) for key, value in part.items()}
-
-
-def _is_pin(part: Any) -> bool:
-    """The plan's notes describe it."""
-    return isinstance(part, dict) and part.get("Name") == f"Meta[{PIN_KEY}]"
-
-
-def _only_changes_variable(part: Any) -> bool:
-    """Every template names the release's variable, so its diff does not show which file changed."""
-    if (
-        not isinstance(part, dict)
-        or part.get("Name") not in ("Template", "Secret")
-        or part["Type"] != "Edited"
-    ):
-        return False
-    fields = [field for field in part.get("Fields") or () if field["Type"] != "None"]
-    return bool(fields) and all(
-        _RELEASE.sub("`", field["Old"]) == _RELEASE.sub("`", field["New"]) for field in fields
-    )

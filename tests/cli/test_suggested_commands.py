@@ -25,7 +25,7 @@ REVIEWED = {
     ("cli/commands/variable_items.py", "var purge"),
     ("cli/commands/acl/policy.py", "acl role update"),
     ("provisioning/local/init_steps.py", "volume recover"),
-    ("stacks/building/project.py", "job stop"),
+    ("stacks/building/image_sources.py", "job stop"),
     ("cli/commands/up.py", "volume delete"),
     ("stacks/operations/removal.py", "job stop"),
     ("stacks/seeding.py", "volume delete"),

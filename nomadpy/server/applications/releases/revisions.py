@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from nomadpy.acl.permissions import Rights
 from nomadpy.feature_state.releases import releases
+from nomadpy.feature_state.releases.schema import STACKS
 from nomadpy.feature_state.releases.stacks import stack_jobs
 from nomadpy.models.stacks.release import MAX_JOBS, StackRevision
 from nomadpy.runtime.errors import InvalidRequestError
@@ -25,7 +26,8 @@ def check_revision(
         *_variable_changes(state, namespace, expected, rights),
     ]
     # `down` deletes the history, but not the attempts.
-    newest = releases.newest(state, namespace, stack) if expected.jobs else None
+    has_history = state.rows(STACKS).get((namespace, stack)) is not None
+    newest = releases.newest(state, namespace, stack) if has_history else None
     if newest and newest.release.number > expected.release:
         author = newest.release.origin.author or "someone"
         changes.insert(0, f"{author} submitted release {newest.release.number}")
