@@ -148,7 +148,7 @@ def fill(
     site.parent.mkdir(parents=True, exist_ok=True)
     staging.rename(site)
     compile_bytecode(python, site.parent)
-    attempt("sync", "-f", directory)
+    run("sync", "-f", directory, doing=f"writing {directory} to disk")
     files.write(directory / COMPLETE, layer.locked_on)
 
 
