@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 import psutil
 
+from nomadpy.agent.resources.memory import host_memory
 from nomadpy.runtime.files.presence import exists
 
 LOW_MB = 48
@@ -16,7 +17,6 @@ _MIN_PROCESSES, _MAX_PROCESSES = 1024, 32768
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 _DIRTY_RATIO = Path("/proc/sys/vm/dirty_ratio")
 _KERNEL_OPTIONS = Path("/proc/cmdline")
-_ZFS_STATS = Path("/proc/spl/kstat/zfs/arcstats")
 
 
 class Share(NamedTuple):
@@ -49,18 +49,8 @@ def host_memory_mb() -> int:
 
 def available_mb() -> int:
     """Return the memory that the host can still provide. Swap is read only when it can matter."""
-    available = (int(psutil.virtual_memory().available) + zfs_cache_bytes()) >> 20
+    available = host_memory().available >> 20
     return available + (int(psutil.swap_memory().free) >> 20 if available < 4 * LOW_MB else 0)
-
-
-def zfs_cache_bytes() -> int:
-    """Return what ZFS's cache gives up on demand, which the kernel does not count as available."""
-    try:
-        rows = (line.split() for line in _ZFS_STATS.read_text(encoding="ascii").splitlines())
-        stats = {row[0]: row[-1] for row in rows if row}
-        return max(0, int(stats["size"]) - int(stats["c_min"]))
-    except OSError, KeyError, ValueError:
-        return 0
 
 
 def disable_huge_pages() -> bool:

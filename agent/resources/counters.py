@@ -11,6 +11,8 @@ from typing import NamedTuple
 
 import psutil
 
+from nomadpy.agent.resources.memory import host_memory
+
 _MAX_FILE_BYTES = 16384
 # The page cache is excluded because it grows to fill any limit. tmpfs and shared memory are
 # included: the kernel counts them as cache, but cannot drop them.
@@ -128,7 +130,8 @@ def kernel_memory_bytes(directories: Sequence[str]) -> tuple[int, int] | None:
 
 def read_host() -> Reading:
     """Return the host's busy CPU time, and its memory other than what is available. Blocking."""
-    cpu, memory = psutil.cpu_times(), psutil.virtual_memory()
+    cpu = psutil.cpu_times()
+    memory = host_memory()
     # Guest time is part of user time. I/O wait is idle time, and the hypervisor used steal time.
     busy_s = sum(getattr(cpu, name, 0.0) for name in ("user", "nice", "system", "irq", "softirq"))
     return Reading(round(busy_s * 1e9), memory.total - memory.available)

@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 import psutil
 
+from nomadpy.agent.resources.memory import host_memory
 from nomadpy.models.nodes.stats import (
     CpuStats,
     HostCPUStats,
     HostDiskStats,
-    HostMemoryStats,
     HostStats,
     MemoryStats,
     ResourceUsage,
@@ -46,7 +46,7 @@ class HostSampler:
         now_ns = self._clock.now_ns()
         cpus = self._cpus()
         return HostStats(
-            memory=_memory(),
+            memory=host_memory(),
             cpu=cpus,
             disk_stats=_disks(os.path.realpath(self._alloc_dir)),
             alloc_dir_stats=_disk("", "", self._alloc_dir),
@@ -189,13 +189,6 @@ def total(usages: Iterable[ResourceUsage]) -> ResourceUsage:
 
 def _measured(lists: Sequence[list[str] | None], default: list[str]) -> list[str]:
     return list(dict.fromkeys(name for names in lists for name in names or ())) or default
-
-
-def _memory() -> HostMemoryStats:
-    memory = psutil.virtual_memory()
-    return HostMemoryStats(
-        total=memory.total, available=memory.available, used=memory.used, free=memory.free
-    )
 
 
 def _disks(alloc_dir: str) -> list[HostDiskStats]:

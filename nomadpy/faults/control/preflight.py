@@ -7,6 +7,7 @@ from pathlib import Path
 
 import psutil
 
+from nomadpy.agent.resources.memory import host_memory
 from nomadpy.config.model import Config
 from nomadpy.faults.injector.instructions import AgentProcess, Order
 from nomadpy.faults.injector.iptables_rules import program_for
@@ -39,7 +40,7 @@ def obstacle(config: Config, order: Order) -> str:
         return f"{kind} requires the agent on {node} to run as root or have CAP_NET_ADMIN"
     if family == "network" and not program_for(order.link):
         return f"{kind} requires iptables; install it on {node}"
-    if family == "memory" and order.amount > (available := psutil.virtual_memory().available):
+    if family == "memory" and order.amount > (available := host_memory().available):
         return (
             f"{node} has only {available >> 20} MiB of memory available; request a smaller amount"
         )

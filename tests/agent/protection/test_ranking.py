@@ -8,6 +8,8 @@ import pytest
 from nomadpy.agent.protection import ranking
 from nomadpy.agent.protection.reservation import SETTLE_S, Reservation
 from nomadpy.agent.protection.share import Share, available_mb, default_share, disable_huge_pages
+from nomadpy.agent.resources.counters import read_host
+from nomadpy.agent.resources.memory import host_memory
 from nomadpy.config.load import load_text
 from nomadpy.daemon.setup.host_protection import share_of
 from nomadpy.stacks.cluster import half_of
@@ -98,9 +100,11 @@ def test_a_warning_names_a_leak_that_is_still_within_its_reservation():
 def test_the_cache_of_zfs_counts_as_available(tmp_path, monkeypatch):
     stats = tmp_path / "arcstats"
     stats.write_text(f"name type data\nc_min 4 {64 << 20}\nsize 4 {564 << 20}\n")
-    monkeypatch.setattr("nomadpy.agent.protection.share._ZFS_STATS", stats)
-    monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=10 << 20))
+    monkeypatch.setattr("nomadpy.agent.resources.memory._ZFS_STATS", stats)
+    memory = SimpleNamespace(total=1000 << 20, available=10 << 20, used=990 << 20, free=5 << 20)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: memory)
     assert available_mb() == 510
+    assert read_host().memory_bytes == host_memory().used == 490 << 20
 
 
 @pytest.mark.parametrize(
