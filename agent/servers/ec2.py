@@ -5,6 +5,7 @@ operator has configured.
 """
 
 import os
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -52,6 +53,12 @@ def tagged_addresses(arguments: Mapping[str, str], limit: int) -> list[str]:
     return [address for address in addresses if address][:limit]
 
 
+def _own_region(session: botocore.session.Session) -> str | None:
+    """botocore only drops the zone's last letter, which leaves `us-west-2-lax-1` of a Local Zone's name."""
+    match = re.match(r"\D+\d+", botocore.utils.IMDSRegionProvider(session).provide() or "")
+    return match[0] if match else None
+
+
 def _client(arguments: Mapping[str, str]) -> Any:
     session = botocore.session.Session()
     region = (
@@ -60,7 +67,7 @@ def _client(arguments: Mapping[str, str]) -> Any:
         or session.get_config_variable("region")
     )
     if is_ec2() or session.get_config_variable("ec2_metadata_service_endpoint"):
-        region = region or botocore.utils.IMDSRegionProvider(session).provide()
+        region = region or _own_region(session)
     else:
         session.get_component("credential_provider").remove("iam-role")
     if not region:

@@ -14,10 +14,13 @@ checks/                      Short-lived objects with which hosts test their acc
 Neither restic nor pgBackRest can replace a repository's master key, so rotated keys use volumes-ID/ and postgres-ID/.
 """
 
+import functools
 import hashlib
 import hmac
 import re
 from collections.abc import Iterator
+
+lazy from botocore.loaders import create_loader
 
 from nomadpy.backups.s3 import CLUSTER_DIGITS, Bucket, StoredBackup, directory_of
 from nomadpy.config.blocks import AwsStorage
@@ -68,7 +71,16 @@ def directory(storage: Storage, *parts: str) -> str:
 
 def endpoint(storage: Storage) -> str:
     """Return the service's URL."""
-    return storage.endpoint or f"https://s3.{storage.region or DEFAULT_REGION}.amazonaws.com"
+    region = storage.region or DEFAULT_REGION
+    return storage.endpoint or f"https://s3.{region}.{_aws_domain(region)}"
+
+
+@functools.cache
+def _aws_domain(region: str) -> str:
+    """Each AWS partition, such as China or the European Sovereign Cloud, has its own."""
+    partitions = create_loader().load_data("partitions")["partitions"]
+    matching = (row for row in partitions if re.match(row["regionRegex"], region))
+    return str(next(matching, partitions[0])["outputs"]["dnsSuffix"])
 
 
 def state_settings(storage: Storage) -> AwsStorage:

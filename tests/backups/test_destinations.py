@@ -137,3 +137,18 @@ async def test_work_outlasts_a_short_outage_but_not_a_long_one(monkeypatch):
         async with outages.watched(endpoint, 0.05):
             await asyncio.Event().wait()
     assert outages.current() == ""
+
+
+@pytest.mark.parametrize(
+    ("region", "domain"),
+    [
+        ("eu-west-1", "amazonaws.com"),
+        ("cn-north-1", "amazonaws.com.cn"),
+        ("eusc-de-east-1", "amazonaws.eu"),
+    ],
+)
+def test_each_aws_partition_has_its_own_domain(region, domain):
+    assert (
+        layout.endpoint(Storage(url="s3://bucket", region=region))
+        == f"https://s3.{region}.{domain}"
+    )

@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl
 
 ROLE_KEY = "ASIAROLEKEY"
 _METADATA = {
-    "/latest/meta-data/placement/availability-zone/": "eu-north-1b",
+    "/latest/meta-data/placement/availability-zone/": "eu-north-1-cph-1a",  # A Local Zone.
     "/latest/meta-data/iam/security-credentials/": "role",
     "/latest/meta-data/iam/security-credentials/role": (
         f'{{"Code": "Success", "AccessKeyId": "{ROLE_KEY}", "SecretAccessKey": "s", "Token": "t",'
