@@ -79,6 +79,7 @@ class RotatingLog:
         try:
             if self._fd < 0:
                 self._open()
+            self._follow_outside_changes()
             while self._pending:
                 self._write_some()
             if self._dropped_bytes:
@@ -89,6 +90,20 @@ class RotatingLog:
                     self._write_some()
         except OSError as error:
             self.last_error = os.strerror(error.errno or errno.EIO)
+
+    def _follow_outside_changes(self) -> None:
+        """An operator who needs disk space may have emptied, moved or deleted the file."""
+        opened = os.fstat(self._fd)
+        self.size = opened.st_size
+        try:
+            named = os.stat(
+                f"{self._name}.{self.index}", dir_fd=self._dir_fd, follow_symlinks=False
+            )
+        except FileNotFoundError:
+            named = None
+        if named is None or named.st_ino != opened.st_ino:
+            # Readers remember an offset in each file, so the old number must not be used again.
+            self._rotate()
 
     def _write_some(self) -> None:
         remaining = self._max_bytes - self.size

@@ -99,3 +99,19 @@ def test_block_buffered_lines_stay_intact_and_world_readable(
     assert contents(tmp_path) == data
     assert all(file.read_bytes().endswith(b"\n") for file in tmp_path.iterdir())
     assert {file.stat().st_mode & 0o777 for file in tmp_path.iterdir()} == {0o644}
+
+
+@pytest.mark.parametrize("change", ["deleted", "moved", "emptied"])
+def test_output_continues_after_an_operator_frees_disk_space(tmp_path: Path, change: str) -> None:
+    log = RotatingLog(str(tmp_path / "t.stdout"), max_files=2, max_bytes=10)
+    log.write(b"before\n")
+    file = tmp_path / "t.stdout.0"
+    if change == "deleted":
+        file.unlink()
+    elif change == "moved":
+        file.rename(tmp_path / "old")
+    else:
+        file.write_bytes(b"")
+    log.write(b"after\n")
+    assert contents(tmp_path) == b"after\n"
+    assert log.size == len(b"after\n")
