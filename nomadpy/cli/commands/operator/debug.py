@@ -11,6 +11,7 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
@@ -28,6 +29,8 @@ from nomadpy.runtime.clock import SystemClock
 MAX_NODES = 10
 MAX_LOG_BYTES = 64 << 20
 _RELEASES_PER_STACK = 3
+_AGENTS_AT_ONCE = 32
+_AGENT_TIMEOUT_S = 10
 
 ONCE = {
     "agent-self.json": "/v1/agent/self",
@@ -157,12 +160,9 @@ class Bundle:
             readers.append(threading.Thread(target=self._events, args=(end_s,), daemon=True))
         for reader in readers:
             reader.start()
+        collectors = ThreadPoolExecutor(_AGENTS_AT_ONCE)
+        collected = [collectors.submit(self._capture_agent, target) for target in targets]
         self._capture(self._root / "cluster", ONCE)
-        for target in targets:
-            self._capture(target.folder, OF_AGENTS, target.query)
-            if self._call.options.on("log-file-export"):
-                query = {**target.query, "on_disk": "true", "plain": "true"}
-                self._capture(target.folder, {"agent.log": "/v1/agent/monitor/export"}, query)
         sample_count = 0
         while True:
             self._capture(
@@ -174,12 +174,29 @@ class Bundle:
                 break
             threading.Event().wait(min(interval_s, left_s))
         for reader in readers:
-            reader.join()
+            reader.join(max(0, end_s + _AGENT_TIMEOUT_S - self._clock.monotonic()))
         self._capture_releases()
+        for future in collected:
+            future.result()
+        collectors.shutdown()
         if self.errors:
             (self._root / "errors.txt").write_text(
                 "".join(f"{message}\n" for message in self.errors)
             )
+
+    def _capture_agent(self, target: Target) -> None:
+        """Use a dedicated connection, and give up at the first request that the agent does not respond to."""
+        client = Client(self._client.settings, answer_s=_AGENT_TIMEOUT_S)
+        requests = [({name: path}, target.query) for name, path in OF_AGENTS.items()]
+        if self._call.options.on("log-file-export"):
+            query = {**target.query, "on_disk": "true", "plain": "true"}
+            requests.append(({"agent.log": "/v1/agent/monitor/export"}, query))
+        for paths, query in requests:
+            started_s = self._clock.monotonic()
+            is_saved = self._capture(target.folder, paths, query, client)
+            if not is_saved and self._clock.monotonic() - started_s >= _AGENT_TIMEOUT_S:
+                break
+        client.close()
 
     def _capture_releases(self) -> None:
         """Save the evidence of each stack's newest releases, from which their verdicts can be replayed."""
@@ -226,9 +243,14 @@ class Bundle:
         ]
 
     def _capture(
-        self, directory: Path, paths: dict[str, str], query: dict[str, str] | None = None
-    ) -> None:
-        """Write each response to its file."""
+        self,
+        directory: Path,
+        paths: dict[str, str],
+        query: dict[str, str] | None = None,
+        client: Client | None = None,
+    ) -> bool:
+        """Write each response to its file, and return whether all requests succeeded."""
+        errors = []
         directory.mkdir(parents=True, exist_ok=True)
         if self._call.options.on("stale"):
             query = {**(query or {}), "stale": "true"}
@@ -236,15 +258,17 @@ class Bundle:
             if self._call.options.on("verbose"):
                 say(f"  {path} {query or ''}".rstrip())
             try:
-                response = self._client.raw("GET", path, query=query)
+                response = (client or self._client).raw("GET", path, query=query)
             except CliError as error:
-                self.errors.append(f"{path} {query or ''}: {error}")
+                errors.append(f"{path} {query or ''}: {error}")
                 continue
             if response.status in (200, 429):  # autopilot health returns 429 when unhealthy
                 (directory / name).write_bytes(response.body)
             else:
                 reason = response.body.decode("utf-8", "replace")
-                self.errors.append(f"{path} {query or ''}: {response.status} {reason}")
+                errors.append(f"{path} {query or ''}: {response.status} {reason}")
+        self.errors += errors
+        return not errors
 
     def _follow(self, target: Target, end_s: float) -> None:
         """Capture a log to its file for the duration, using a dedicated thread and connection."""

@@ -3,11 +3,13 @@
 import base64
 import json
 import tarfile
+import threading
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from nomadpy.cli.commands.operator import debug
 from tests.support.cli.faking import fake_agent, run
 
 NODE = "5013599c-3540-28a9-c33f-6a24c7d264f6"
@@ -48,8 +50,6 @@ def test_the_archive_has_responses_and_lists_failed_requests(
     (archive,) = tmp_path.iterdir()
     assert archive.stat().st_mode & 0o777 == 0o600
     with tarfile.open(archive) as file:
-        # Debian 12's Python has no tarfile filters.
-        file.extraction_filter = getattr(tarfile, "data_filter", None)
         file.extractall(tmp_path / "x")
     (root,) = (tmp_path / "x").iterdir()
     assert sorted(path.name for path in (root / "server").iterdir()) == ["__s2.global", "s1.global"]
@@ -63,6 +63,25 @@ def test_the_archive_has_responses_and_lists_failed_requests(
         "/v1/agent/host {'server_id': 's1.global', 'stale': 'true'}: 403 Permission denied"
         in errors
     )
+
+
+def test_agents_that_do_not_respond_are_queried_together_and_once(capsys, monkeypatch, tmp_path):
+    all_asked = threading.Barrier(4)
+    finished = threading.Event()
+
+    def frozen(*_):
+        all_asked.wait(30)
+        finished.wait(30)
+        return {}
+
+    monkeypatch.setattr(debug, "_AGENT_TIMEOUT_S", 0.5)
+    with fake_agent(ROUTES | {"GET /v1/agent/host": frozen}, monkeypatch) as agent:
+        status, _, _ = run(capsys, "operator", "debug", "-duration=0s", f"-output={tmp_path}")
+        finished.set()
+        assert (status, all_asked.broken) == (0, False)
+        assert len(agent.requests_to("GET /v1/agent/host")) == 4
+        assert not agent.requests_to("GET /v1/agent/pprof/goroutine")
+    assert list(tmp_path.glob("*/interval/0000/jobs.json"))
 
 
 def test_output_can_be_a_directory_and_limited_to_one_agent(
