@@ -1,34 +1,33 @@
-"""Measure the load that does not come from the node's tasks, and report it once it has lasted.
+"""Measure the load that no allocation has reserved, and report it once it has lasted.
 
 Every report is a Raft write. Samples stay on the client, and a steady host reports nothing after it registers.
 """
 
 import asyncio
-import collections
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
 
 from nomadpy.agent.node.capacity import held_load
+from nomadpy.agent.node.lasting import STEPS_PERCENT, WINDOWS, Lasting
+from nomadpy.agent.node.overuse import OveruseTracker
 from nomadpy.agent.node.pressure import MEASURE_S
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.nodes.node import Node, NodeReservedResources, NodeResources
 from nomadpy.models.nodes.outside_load import (
     OUTSIDE_LOAD_ATTRIBUTE,
     OVERLOADED_ATTRIBUTE,
+    OVERUSE_ATTRIBUTE,
     Load,
     format_load,
 )
+from nomadpy.models.nodes.overuse import format_overuse, total_of
 from nomadpy.models.nodes.stats import HostStats, TasksUse
 from nomadpy.runtime import logs
 
 log = logs.get(__name__)
 
-WINDOWS = Load(cpu=9, memory=5, disk=5)
-"""In samples, which are 15 seconds apart. A change must last about one minute, or two for CPU, which is burstier."""
-STEPS_PERCENT = Load(cpu=10, memory=3, disk=5)
-"""The smallest change that is reported, as a percentage of the node's total."""
 _MIB = 1 << 20
 
 
@@ -39,23 +38,10 @@ class Use(NamedTuple):
     tasks_cpu: float
     host_memory_mb: int
     tasks_memory_mb: int
-
-
-class Lasting:
-    """Follows a series of samples, but only when about three quarters of a window agree that it has changed. Pure."""
-
-    def __init__(self, window: int, first: int) -> None:
-        self._samples = collections.deque([first] * window, maxlen=window)
-        self.value = 0
-
-    def add(self, sample: int, step: float) -> None:
-        """step: the smallest change to follow, and the smallest value other than 0."""
-        self._samples.append(sample)
-        ordered = sorted(self._samples)
-        outliers = len(ordered) // 4
-        if not ordered[outliers] - step < self.value < ordered[-1 - outliers] + step:
-            median = ordered[len(ordered) // 2]
-            self.value = median if median >= step else 0
+    allocs: Mapping[str, tuple[float, int]] = frozendict()
+    """The CPU and the memory of each allocation that has a task."""
+    is_early: bool = False
+    """The interval has not ended, but a new task uses more memory than it reserves. Only `allocs` is current."""
 
 
 def unreserved_load(node: Node, use: Use, tasks: Load, stats: HostStats) -> Load:
@@ -97,6 +83,7 @@ class OutsideLoad:
         self._changed = changed
         self._loads: dict[str, Lasting] = {}
         self._overloads: dict[str, Lasting] = {}
+        self._overuse = OveruseTracker()
         self._tasks: TasksUse | None = None
         self.attributes: dict[str, str] = {}
 
@@ -113,11 +100,33 @@ class OutsideLoad:
         """Add one sample."""
         try:
             use = await self._next_use()
-            async with asyncio.timeout(MEASURE_S):
-                stats = await self._host_stats()
+            self._add_overuse(use)
+            if not use.is_early:
+                async with asyncio.timeout(MEASURE_S):
+                    self._add_outside(use, await self._host_stats())
         except (OSError, RuntimeError) as error:  # The host is out of files or threads.
             log.warning("failed to measure outside load", error=str(error) or "timed out")
             return
+        attributes = self._report()
+        if attributes != self.attributes:
+            self.attributes = attributes
+            log.info(
+                "outside load changed",
+                load=attributes.get(OUTSIDE_LOAD_ATTRIBUTE, "none"),
+                overuse=attributes.get(OVERUSE_ATTRIBUTE, "none"),
+                overloaded=attributes.get(OVERLOADED_ATTRIBUTE, "none"),
+            )
+            self._changed()
+
+    def _add_overuse(self, use: Use) -> None:
+        total = _totals(self._node())
+        used = {
+            alloc_id: Load(round(cpu * total.cpu), memory_mb)
+            for alloc_id, (cpu, memory_mb) in use.allocs.items()
+        }
+        self._overuse.add(self._allocs(), used, total, is_early=use.is_early)
+
+    def _add_outside(self, use: Use, stats: HostStats) -> None:
         node, allocated = self._node(), held_load(self._allocs())
         tasks = Load(
             round(use.tasks_cpu * _totals(node).cpu),
@@ -128,16 +137,8 @@ class OutsideLoad:
         if not self._loads:
             # Restored tasks may not have been measured yet, and must not count as outside load.
             tasks = Load(*map(max, tasks, allocated, strict=False))
-        self._add(node, unreserved_load(node, use, tasks, stats), allocated)
-        attributes = self._report()
-        if attributes != self.attributes:
-            self.attributes = attributes
-            log.info(
-                "outside load changed",
-                load=attributes.get(OUTSIDE_LOAD_ATTRIBUTE, "none"),
-                overloaded=attributes.get(OVERLOADED_ATTRIBUTE, "none"),
-            )
-            self._changed()
+        taken = total_of([allocated, *self._overuse.report().values()])
+        self._add(node, unreserved_load(node, use, tasks, stats), taken)
 
     def _add(self, node: Node, sample: Load, allocated: Load) -> None:
         totals, reserved = _totals(node), _reserved(node)
@@ -153,11 +154,13 @@ class OutsideLoad:
 
     def _report(self) -> dict[str, str]:
         load = Load(*(lasting.value for lasting in self._loads.values()))
-        if not any(load):
-            return {}
-        attributes = {OUTSIDE_LOAD_ATTRIBUTE: format_load(load)}
+        overuse = self._overuse.report()
+        attributes = {OUTSIDE_LOAD_ATTRIBUTE: format_load(load)} if any(load) else {}
+        if overuse:
+            attributes[OVERUSE_ATTRIBUTE] = format_overuse(overuse)
+        unreserved = total_of([load, *overuse.values()])._asdict()
         overloaded = [
-            name for name, flag in self._overloads.items() if flag.value and self._loads[name].value
+            name for name, flag in self._overloads.items() if flag.value and unreserved[name]
         ]
         if overloaded:
             attributes[OVERLOADED_ATTRIBUTE] = " and ".join(overloaded)

@@ -85,6 +85,11 @@ class Meter:
         self.memory_kib = 0
         self.totals = Totals()
 
+    @property
+    def exceeds_memory(self) -> bool:
+        """Whether it uses more memory than it reserves."""
+        return self.memory_kib > self._reserved_kib
+
     def reserve(self, reserved_mhz: int, reserved_mb: int) -> None:
         """Change the reservation, starting with the current interval."""
         self._reserved_mhz, self._reserved_kib = reserved_mhz, reserved_mb * KIB

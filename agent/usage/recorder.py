@@ -13,7 +13,6 @@ from typing import Any, NoReturn
 
 from nomadpy.agent import task_env
 from nomadpy.agent.node.outside_load import Use
-from nomadpy.agent.protection.share import zfs_cache_bytes
 from nomadpy.agent.resources.counters import CgroupCounters, Reading, read_host
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE, Phase
@@ -89,7 +88,8 @@ class UsageRecorder:
         self._write_failed = False
         self._sampling = asyncio.Lock()
         self._querying = asyncio.Lock()
-        self._step_ended = asyncio.Event()
+        self._has_use = asyncio.Event()
+        self._has_step_ended = False
         self._has_reported_use = False
         # Since the last `next_use`: the milliseconds, and the host's and the tasks' MHz-milliseconds.
         self._step_ms = self._step_host_cpu = self._step_tasks_cpu = 0
@@ -110,21 +110,33 @@ class UsageRecorder:
                 await self._run_blocking(self._store.close)
 
     async def next_use(self) -> Use:
-        """Wait for the next periodic sample, and return the usage since the last call. The first call measures at once."""
+        """Wait for the next periodic or early sample, and return the usage since the last call. The first call measures at once."""
         if self._has_reported_use:
-            await self._step_ended.wait()
+            await self._has_use.wait()
         else:
-            self._has_reported_use = True
+            self._has_reported_use = self._has_step_ended = True
             async with self._sampling:
                 host, _ = await self._measure(list(self._tasks.values()))
             self._host.memory_kib = host.memory_bytes // KIB
-        self._step_ended.clear()
-        available_cpu = max(1.0, self._step_ms * self._core_mhz * (os.cpu_count() or 1))
+        self._has_use.clear()
+        host_mhz = max(1.0, self._core_mhz * (os.cpu_count() or 1))
+        allocs: dict[str, tuple[float, int]] = {}
+        for (alloc_id, _), task in self._tasks.items():
+            cpu, memory_mb = allocs.get(alloc_id, (0.0, 0))
+            allocs[alloc_id] = (
+                cpu + task.meter.cpu_mhz / host_mhz,
+                memory_mb + task.meter.memory_kib // KIB,
+            )
+        if not self._has_step_ended:
+            return Use(0, 0, 0, 0, allocs, is_early=True)
+        self._has_step_ended = False
+        available_cpu = max(1.0, self._step_ms * host_mhz)
         use = Use(
             host_cpu=self._step_host_cpu / available_cpu,
             tasks_cpu=self._step_tasks_cpu / available_cpu,
-            host_memory_mb=(self._host.memory_kib - zfs_cache_bytes() // KIB) // KIB,
+            host_memory_mb=self._host.memory_kib // KIB,
             tasks_memory_mb=sum(task.meter.memory_kib for task in self._tasks.values()) // KIB,
+            allocs=allocs,
         )
         self._step_ms = self._step_host_cpu = self._step_tasks_cpu = 0
         return use
@@ -201,6 +213,8 @@ class UsageRecorder:
             async with self._sampling:
                 with self._surviving_errors():
                     await self._measure(list(self._new))
+            if any(task.meter.exceeds_memory for task in self._new):
+                self._has_use.set()
             since_s = self._clock.monotonic() - FINE_STEP_S
             self._new = {task: at_s for task, at_s in self._new.items() if at_s > since_s}
             if not self._new:
@@ -213,7 +227,8 @@ class UsageRecorder:
                 await asyncio.sleep(FINE_STEP_S - self._clock.now_ns() / 1e9 % FINE_STEP_S)
                 await self._sample()
                 if not self._sample_failed:
-                    self._step_ended.set()
+                    self._has_step_ended = True
+                    self._has_use.set()
             await self._write()
 
     async def _sample(self) -> None:

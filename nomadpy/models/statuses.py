@@ -23,5 +23,5 @@ NOT_PLACED = 2
 REBOOTING = "rebooting"
 """The state that a placement's explanation reports for a node that `cluster reboot` has taken out of service."""
 
-PLACED_DESPITE = "placed despite outside load"
+PLACED_DESPITE = "placed despite"
 """The start of the desired description of an allocation for which no node had real capacity."""

@@ -8,11 +8,14 @@ from nomadpy.models.cluster.operator import SchedulerConfiguration
 from nomadpy.models.frameworks.framework import ZERO, Size
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.nodes.node import pressure_of
+from nomadpy.models.nodes.outside_load import Load
+from nomadpy.models.nodes.overuse import key_of
 from nomadpy.scheduler.capacity.fit import first_shortage, usage
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
 from nomadpy.scheduler.decision import ResizeReport
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeTable
+from nomadpy.scheduler.placement.outside_load import describe_load
 from nomadpy.scheduler.placement.remaining_quota import QuotaRoom, quota_room
 from nomadpy.scheduler.placement.resource_request import GroupAsk
 from nomadpy.scheduler.planned_allocs import regranted
@@ -102,13 +105,15 @@ class Resizes:
 
     def _warn_of_overload(self, alloc: Allocation, row: NodeRow, growth: Size) -> None:
         """Outside load does not force a restart, because the replacement could land on the same node."""
-        outside_mb = row.have.outside.memory if row.have.outside else 0
-        if not (growth.memory_mb and outside_mb) or self._config.ignore_outside_load:
+        # The new reservation probably covers what the allocation has used above the old one.
+        own = row.have.overuse.get(key_of(alloc.id), Load())
+        unreserved_mb = (row.have.unreserved or Load()).memory - min(own.memory, growth.memory_mb)
+        if not (growth.memory_mb and unreserved_mb) or self._config.ignore_outside_load:
             return
-        if row.memory_mb + growth.memory_mb + outside_mb > row.have.memory_mb:
+        if row.memory_mb + growth.memory_mb + unreserved_mb > row.have.memory_mb:
             self._warnings.append(
                 f"{alloc.name} is resized in place although node {row.node.name} lacks free memory, because "
-                f"{outside_mb:,} MiB is in use outside the cluster. Reduce that load, or run `nomadpy rebalance`"
+                f"{describe_load(row.node, 'memory')}. Reduce that load, or run `nomadpy rebalance`"
             )
 
     @functools.cached_property

@@ -4,6 +4,8 @@ Both answers come from running the real scheduler on a copy of the state, so con
 and system jobs are accounted for exactly as they will be when the nodes join or leave.
 """
 
+from collections import Counter
+
 from msgspec.structs import replace
 
 from nomadpy.feature_state.node_pool_scaling.state import POOL_SCALING
@@ -11,11 +13,12 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.nodes.node import ALL_POOL, DEPENDENCIES_ATTRIBUTE, PRESSURE_ATTRIBUTE, Node
-from nomadpy.models.nodes.outside_load import LOAD_ATTRIBUTES
+from nomadpy.models.nodes.outside_load import LOAD_ATTRIBUTES, Load
+from nomadpy.models.nodes.overuse import key_of, overuse_of, total_of
 from nomadpy.models.scheduling.what_if import WhatIfRequest
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
-from nomadpy.scheduler.explain.what_if import World, what_if
+from nomadpy.scheduler.explain.what_if import World
 from nomadpy.scheduler.placement.node_table import NodeRow
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -121,18 +124,41 @@ def removable_load(snapshot: Snapshot, node: Node) -> float | None:
     if not all(map(_can_move, work)):
         return None
     row = NodeRow(node, work)
-    return max(row.cpu / max(1, row.have.cpu), row.memory_mb / max(1, row.have.memory_mb))
+    overuse = row.have.overuse.values() if _counts_load(snapshot) else ()
+    used = total_of([Load(row.cpu, row.memory_mb), *overuse])
+    return max(used.cpu / max(1, row.have.cpu), used.memory / max(1, row.have.memory_mb))
 
 
 def fits_elsewhere(snapshot: Snapshot, node: Node, *, now_ns: int, entropy: Entropy) -> bool:
-    """Whether a drain would find another node for each allocation, without evicting any."""
+    """Whether a drain would find another node for each allocation, without evicting any or exhausting a node's memory."""
     work = {alloc.id for alloc in _work_on(snapshot, node) if not terminal(alloc)}
     if not work:
         return True
-    outcome = what_if(
-        snapshot, WhatIfRequest(nodes_drained=[node.id]), (), now_ns=now_ns, entropy=entropy
+    world = World(snapshot, now_ns, entropy)
+    world.change(WhatIfRequest(nodes_drained=[node.id]), [])
+    outcome = world.outcome(settled=world.settle())
+    if outcome.evicted or not work <= {move.alloc_id for move in outcome.moved or ()}:
+        return False
+    return not (_counts_load(snapshot) and _exhausts_memory(world.snapshot(), node, work))
+
+
+def _counts_load(snapshot: Snapshot) -> bool:
+    return not snapshot.scheduler_config().ignore_outside_load
+
+
+def _exhausts_memory(after: Snapshot, drained: Node, moved: set[str]) -> bool:
+    """Whether a node lacks free memory once the moved allocations use as much there as they do now."""
+    overuse = overuse_of(drained)
+    arriving_mb: Counter[str] = Counter()
+    for alloc_id in sorted(moved):
+        alloc = after.alloc(alloc_id)
+        if alloc and (successor := after.alloc(alloc.next_allocation)):
+            arriving_mb[successor.node_id] += overuse.get(key_of(alloc_id), Load()).memory
+    targets = filter(None, map(after.node, arriving_mb))
+    rows = (NodeRow(target, after.allocs_by_node(target.id)) for target in targets)
+    return any(
+        row.memory_mb + arriving_mb[row.node.id] > row.have.offered_memory_mb for row in rows
     )
-    return not outcome.evicted and work <= {move.alloc_id for move in outcome.moved or ()}
 
 
 def _work_on(snapshot: Snapshot, node: Node) -> list[Allocation]:

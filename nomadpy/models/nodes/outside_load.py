@@ -10,8 +10,10 @@ from nomadpy.models.nodes.node import Node, pressure_of
 OUTSIDE_LOAD_ATTRIBUTE = "unique.outside_load"
 """Such as `cpu=0,memory=6144,disk=0`. It is absent if there is no outside load."""
 OVERLOADED_ATTRIBUTE = "unique.overloaded"
-"""The resources that cannot cover both the allocations and the outside load. It is absent if there are none."""
-LOAD_ATTRIBUTES = (OUTSIDE_LOAD_ATTRIBUTE, OVERLOADED_ATTRIBUTE)
+"""The resources that cannot cover the reservations, the overuse and the outside load together. It is absent if there are none."""
+OVERUSE_ATTRIBUTE = "unique.overuse"
+"""Such as `0b1f44c2:cpu=0,memory=416 others:cpu=0,memory=90`; see overuse.py. It is absent if there is no overuse."""
+LOAD_ATTRIBUTES = (OUTSIDE_LOAD_ATTRIBUTE, OVERUSE_ATTRIBUTE, OVERLOADED_ATTRIBUTE)
 
 UNITS = {"cpu": "MHz", "memory": "MiB", "disk": "MiB"}
 _MAX_DIGITS = 15
@@ -23,6 +25,9 @@ class Load(NamedTuple):
     cpu: int = 0
     memory: int = 0
     disk: int = 0
+
+
+NO_LOAD = Load()
 
 
 def format_load(load: Load) -> str:

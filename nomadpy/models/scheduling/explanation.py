@@ -31,12 +31,13 @@ class NodeVerdict(Wire, frozen=True, kw_only=True):
 
 
 class ResourceLoad(Wire, frozen=True, kw_only=True):
-    """A node's cpu in MHz, or its memory or disk in MiB: what it offers, what allocations reserve, and its outside load."""
+    """A node's cpu in MHz, or its memory or disk in MiB: what it offers, what allocations reserve, its outside load, and their use above that."""
 
     resource: str = ""
     capacity: int = 0
     reserved: int = 0
     outside: int = 0
+    overuse: int = 0
 
 
 class NodeLoads(Wire, frozen=True, kw_only=True):

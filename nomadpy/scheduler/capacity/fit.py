@@ -13,6 +13,7 @@ from nomadpy.models.jobs.lifecycle import TaskLifecycle
 from nomadpy.models.jobs.resources import AllocatedResources
 from nomadpy.models.nodes.node import Node
 from nomadpy.models.nodes.outside_load import Load, outside_load_of
+from nomadpy.models.nodes.overuse import Overuse, overuse_of, total_of
 from nomadpy.scheduler.capacity.cores import numa_nodes
 from nomadpy.scheduler.capacity.devices import (
     WHOLE,
@@ -63,8 +64,8 @@ class Amount(msgspec.Struct, frozen=True):
 class Capacity(msgspec.Struct, frozen=True):
     """A node's allocatable resources: its total minus what it reserves for itself.
 
-    `numa` gives each core's NUMA node. `outside` is the outside load, which affects only ranking, and the `offered`
-    fields are what it leaves. `offered_share` covers CPU and memory.
+    `numa` gives each core's NUMA node. `unreserved` is the outside load plus the allocations' `overuse`. It affects only
+    ranking, and the `offered` fields are what it leaves. `offered_share` covers CPU and memory.
     """
 
     cpu: int
@@ -75,7 +76,8 @@ class Capacity(msgspec.Struct, frozen=True):
     mhz_per_core: int
     devices: tuple[DeviceGroup, ...] = ()
     numa: dict[int, int] = {}
-    outside: Load | None = None
+    unreserved: Load | None = None
+    overuse: Overuse = frozendict()
     offered_share: float = 1.0
     offered_cpu: int = 0
     offered_memory_mb: int = 0
@@ -152,7 +154,11 @@ def capacity(node: Node) -> Capacity:
         memory -= reserved.memory.memory_mb
         disk -= reserved.disk.disk_mb
         cores -= frozenset(reserved.cpu.reserved_cpu_cores or ())
-    numa, outside = numa_nodes(node), outside_load_of(node)
+    numa = numa_nodes(node)
+    overuse = overuse_of(node)
+    load = outside_load_of(node)
+    if overuse:
+        load = total_of([load or Load(), *overuse.values()])
     return Capacity(
         cpu,
         memory,
@@ -162,16 +168,17 @@ def capacity(node: Node) -> Capacity:
         per_core,
         device_groups(total.devices, bus_nodes(node, numa)) if total.devices else (),
         numa,
-        outside,
-        1.0 if outside is None else _offered_share(outside, cpu, memory),
-        cpu if outside is None else cpu - outside.cpu,
-        memory if outside is None else memory - outside.memory,
-        disk if outside is None else disk - outside.disk,
+        load,
+        overuse,
+        1.0 if load is None else _offered_share(load, cpu, memory),
+        cpu if load is None else cpu - load.cpu,
+        memory if load is None else memory - load.memory,
+        disk if load is None else disk - load.disk,
     )
 
 
-def _offered_share(outside: Load, cpu: int, memory_mb: int) -> float:
-    taken = min(1.0, outside.cpu / max(cpu, 1)) + min(1.0, outside.memory / max(memory_mb, 1))
+def _offered_share(load: Load, cpu: int, memory_mb: int) -> float:
+    taken = min(1.0, load.cpu / max(cpu, 1)) + min(1.0, load.memory / max(memory_mb, 1))
     # Rounding lets similar nodes share their cached scores.
     return round(1 - taken / 2, 2)
 

@@ -7,7 +7,8 @@ from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from nomadpy.models.nodes.node import pressure_of
-from nomadpy.models.nodes.outside_load import Load
+from nomadpy.models.nodes.outside_load import Load, outside_load_of
+from nomadpy.models.nodes.overuse import total_of
 from nomadpy.scheduler.capacity.fit import Amount
 from nomadpy.scheduler.placement.node_table import NodeRow
 
@@ -43,7 +44,7 @@ class Utilization:
         self._used: dict[str, list[int]] = {}
         self._capacity, self._total, self._squares = [0, 0], [0, 0], [0.0, 0.0]
         for row in rows:
-            outside = (row.have.outside if counts_outside else None) or Load()
+            outside = (row.have.unreserved if counts_outside else None) or Load()
             self._used[row.node.id] = [0, 0]
             self._capacity[0] += max(0, row.have.cpu)
             self._capacity[1] += max(0, row.have.memory_mb)
@@ -116,15 +117,16 @@ class Relief:
 
 
 def _excess(row: NodeRow, *, counts_outside: bool) -> dict[int, int]:
-    """Return the reservations that must leave a node, by the index of each affected resource in Load."""
-    outside = (row.have.outside if counts_outside else None) or Load()
-    reserved = Load(row.cpu, row.memory_mb, row.disk_mb)
+    """Return the usage that must leave a node, by the index of each affected resource in Load."""
+    outside = (outside_load_of(row.node) if counts_outside else None) or Load()
+    overuse = row.have.overuse.values() if counts_outside else ()
+    used = total_of([Load(row.cpu, row.memory_mb, row.disk_mb), *overuse])
     capacity = Load(row.have.cpu, row.have.memory_mb, row.have.disk_mb)
     excesses = {}
     for index, name in enumerate(Load._fields):
-        excess = reserved[index] + outside[index] - capacity[index]
+        excess = used[index] + outside[index] - capacity[index]
         if name in pressure_of(row.node):
             excess = max(excess, round(PRESSURE_SHARE * capacity[index]))
         if excess > 0:
-            excesses[index] = min(excess, reserved[index])
+            excesses[index] = min(excess, used[index])
     return excesses

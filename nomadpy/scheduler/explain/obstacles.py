@@ -17,7 +17,8 @@ from nomadpy.models.allocations.terminal_status import stopping, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.nodes.host_volume import MULTI_WRITER, index_of
 from nomadpy.models.nodes.node import DEFAULT_POOL, Node, is_rebooting, is_suspect
-from nomadpy.models.nodes.outside_load import Load
+from nomadpy.models.nodes.outside_load import Load, outside_load_of
+from nomadpy.models.nodes.overuse import total_of
 from nomadpy.models.nodes.volume_names import find_volume
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.explanation import (
@@ -130,9 +131,16 @@ def _loads(groups: list[GroupExplanation], table: NodeTable, shown: int) -> list
 def _loads_of(row: NodeRow) -> NodeLoads:
     capacity = Load(row.have.cpu, row.have.memory_mb, row.have.disk_mb)
     reserved = Load(row.cpu, row.memory_mb, row.disk_mb)
-    outside = row.have.outside or Load()
+    outside = outside_load_of(row.node) or Load()
+    overuse = total_of(row.have.overuse.values())
     resources = [
-        ResourceLoad(resource=name, capacity=capacity[i], reserved=reserved[i], outside=outside[i])
+        ResourceLoad(
+            resource=name,
+            capacity=capacity[i],
+            reserved=reserved[i],
+            outside=outside[i],
+            overuse=overuse[i],
+        )
         for i, name in enumerate(Load._fields)
     ]
     return NodeLoads(node_id=row.node.id, node_name=row.node.name, resources=resources)

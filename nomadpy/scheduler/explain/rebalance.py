@@ -17,6 +17,7 @@ from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.operator import BINPACK, SPREAD
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.overuse import key_of
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop, Plan
 from nomadpy.models.scheduling.what_if import Move, RebalanceRequest, RebalanceResponse, move_of
@@ -184,11 +185,14 @@ class _Search:
             if _takes_part(node, goal) and (row := table.row(node.id)) is not None
         ]
         counts_outside = not snapshot.scheduler_config().ignore_outside_load
+        self._counts_overuse = counts_outside and goal != PACK
+        # The table does not move overuse along with an allocation, so it overstates the room of these nodes.
+        self._overused_targets: set[str] = set()
         self._balance: Balance = (
             Relief(self._rows, counts_outside=counts_outside)
             if goal == RELIEVE
             else Utilization(
-                self._rows, is_packing=goal == PACK, counts_outside=counts_outside and goal != PACK
+                self._rows, is_packing=goal == PACK, counts_outside=self._counts_overuse
             )
         )
 
@@ -259,8 +263,16 @@ class _Search:
         ]
         chosen.sort(key=lambda alloc: (alloc.create_index, alloc.id))
         if self._goal == RELIEVE:
-            chosen.sort(key=lambda alloc: self._urgency_without(row, usage(alloc)))
+            chosen.sort(
+                key=lambda alloc: self._urgency_without(
+                    row, usage(alloc).plus(self._overuse(row, alloc))
+                )
+            )
         return chosen
+
+    def _overuse(self, row: NodeRow, alloc: Allocation) -> Amount:
+        load = row.have.overuse.get(key_of(alloc.id)) if self._counts_overuse else None
+        return Amount(load.cpu, load.memory) if load else Amount()
 
     def _urgency_without(self, row: NodeRow, amount: Amount) -> float:
         self._balance.add(row, amount, -1)
@@ -307,10 +319,15 @@ class _Search:
             return None
         target = self._table.row(choice.state.node.id)
         assert target is not None, "the scheduler chose it"
-        gain = self._shift(row, usage(alloc), target, choice.grant.amount)
+        overuse = self._overuse(row, alloc)
+        freed = usage(alloc).plus(overuse)
+        taken = choice.grant.amount.plus(overuse)
+        gain = self._shift(row, freed, target, taken)
         if gain < MIN_GAIN / len(self._rows):
-            self._shift(target, choice.grant.amount, row, usage(alloc))
+            self._shift(target, taken, row, freed)
             return None
+        if key_of(alloc.id) in row.have.overuse:
+            self._overused_targets.add(target.node.id)
         new = new_allocation(
             Evaluation(), job, group.name, alloc.name, choice, alloc_id=self._entropy.uuid()
         )
@@ -325,6 +342,8 @@ class _Search:
     def _may_receive(self, choice: Choice, alloc: Allocation) -> bool:
         state, reported = choice.state, choice.metrics.score_meta_data or ()
         if state.node.id == alloc.node_id or state.node.id in self._sources:
+            return False
+        if state.node.id in self._overused_targets:
             return False
         if self._goal == PACK and not state.count:
             return False

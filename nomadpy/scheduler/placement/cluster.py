@@ -14,6 +14,8 @@ from nomadpy.models.allocations.terminal_status import client_terminal, server_t
 from nomadpy.models.frameworks.framework import Size
 from nomadpy.models.jobs.job import find_group
 from nomadpy.models.nodes.node import Node
+from nomadpy.models.nodes.outside_load import NO_LOAD, Load
+from nomadpy.models.nodes.overuse import key_of, overuse_of
 from nomadpy.scheduler.capacity.cores import count as count_cores
 from nomadpy.scheduler.capacity.devices import DeviceKey, DeviceUse
 from nomadpy.scheduler.capacity.devices import count as count_devices
@@ -64,6 +66,7 @@ class NodeState:
         "index",
         "memory_mb",
         "node",
+        "overuse_change",
     )
 
     def __init__(self, index: int, row: NodeRow, table: NodeTable) -> None:
@@ -75,6 +78,7 @@ class NodeState:
         # Shared with the row until the first change.
         self.cores, self.devices = row.cores, row.devices
         self.groups: dict[str, int] = {}
+        self.overuse_change = NO_LOAD
         self._table = table
         self._added: dict[str, Allocation] = {}
         # Allocations stopped by this pass, with the devices that they still hold, and the one currently yielding to
@@ -198,6 +202,9 @@ class Cluster:
         self._removed: set[str] = set()
         self._yielding: list[tuple[NodeState, Allocation]] = []
         self.job_allocs: dict[str, tuple[Node, str]] = {}
+        self.expected_overuse: dict[str, Load] = {}
+        """The most overuse among the allocations of each group that had any allocations."""
+        self._overuse: dict[str, Load] = {}
         for alloc in job_allocs:
             state = self.get(alloc.node_id)
             node = state.node if state else snapshot.node(alloc.node_id)
@@ -206,6 +213,13 @@ class Cluster:
             self.job_allocs[alloc.id] = (node, alloc.task_group)
             if state is not None:
                 state.groups[alloc.task_group] = state.groups.get(alloc.task_group, 0) + 1
+            expected = self.expected_overuse.setdefault(alloc.task_group, NO_LOAD)
+            reported = state.have.overuse if state else overuse_of(node)
+            if reported and (overuse := reported.get(key_of(alloc.id))):
+                self._overuse[alloc.id] = overuse
+                self.expected_overuse[alloc.task_group] = Load(
+                    *map(max, expected, overuse, strict=True)
+                )
 
     def state(self, index: int) -> NodeState:
         """Return the state of the node at this index in the view."""
@@ -230,6 +244,9 @@ class Cluster:
         Allocations that yielded to it hold their resources again until they exit.
         """
         state.come(alloc, amount)
+        if self._overuse:
+            self._overuse[alloc.id] = self.expected_overuse.get(alloc.task_group, NO_LOAD)
+            self._count_overuse(state, alloc, 1)
         if self.quota is not None:
             self.quota.come(alloc)
         self.job_allocs[alloc.id] = (state.node, alloc.task_group)
@@ -257,6 +274,7 @@ class Cluster:
         state = self.get(node.id)
         if state is not None:
             state.groups[group] -= 1
+            self._count_overuse(state, alloc, -1)
             state.leave(alloc, usage(alloc))
         self.log.append(Change(state.index if state else -1, node, group, -1))
 
@@ -309,7 +327,15 @@ class Cluster:
         if state is not None:
             state.groups[alloc.task_group] = state.groups.get(alloc.task_group, 0) + 1
             state.stay(alloc, usage(alloc))
+            self._count_overuse(state, alloc, 1)
         self.log.append(Change(state.index if state else -1, node, alloc.task_group, 1))
+
+    def _count_overuse(self, state: NodeState, alloc: Allocation, by: int) -> None:
+        if overuse := self._overuse.get(alloc.id):
+            before = state.overuse_change
+            state.overuse_change = Load(
+                before.cpu + by * overuse.cpu, before.memory + by * overuse.memory
+            )
 
     def _hold_again(self, chosen: NodeState | None, successor: dict[DeviceKey, int]) -> None:
         for state, alloc in self._yielding:

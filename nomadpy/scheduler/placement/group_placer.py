@@ -24,7 +24,7 @@ from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
 from nomadpy.scheduler.placement.feasibility import nodes_under_pressure, requirements
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
-from nomadpy.scheduler.placement.outside_load import weigh
+from nomadpy.scheduler.placement.outside_load import Appetite, appetite_of, weigh
 from nomadpy.scheduler.placement.ranking import (
     ALLOCATION_SPREAD,
     BINPACK,
@@ -95,7 +95,12 @@ class GroupPlacer:
         affinities = [*(job.affinities or ()), *(group.affinities or ())]
         for task in group.tasks or ():
             affinities.extend(task.affinities or ())
-        self._weighs_load = cluster.view.has_outside_load and not config.ignore_outside_load
+        self._appetite = Appetite()
+        if config.memory_oversubscription_enabled or group.name in cluster.expected_overuse:
+            self._appetite = appetite_of(job, group, cluster)
+        self._has_appetite = self._appetite != Appetite()
+        has_load = cluster.view.has_unreserved_load or self._has_appetite
+        self._weighs_load = has_load and not config.ignore_outside_load
         request = Wanted(
             requirements(job, group, index),
             tuple(affinities),
@@ -104,7 +109,7 @@ class GroupPlacer:
             cluster.view.per_device() if config.scheduler_algorithm == GPU_AWARE else None,
             # A lane must not outweigh the job's own preferences, nor fragment devices.
             None if affinities or self.ask.devices else lane,
-            self._weighs_load,
+            self._appetite if self._weighs_load else None,
         )
         known = node_ranking(cluster.view, request)
         if request.lane and job.type == "service" and not known.lane_has(group.count):
@@ -508,6 +513,7 @@ class GroupPlacer:
             amount = self.ask.fixed_amount
             may_overload = self._weighs_load and (
                 amount is None
+                or self._has_appetite
                 or state.cpu + amount.cpu > allocatable.offered_cpu
                 or state.memory_mb + amount.memory_mb > allocatable.offered_memory_mb
                 or state.disk_mb + amount.disk_mb > allocatable.offered_disk_mb
@@ -545,7 +551,13 @@ class GroupPlacer:
             RESCHEDULE_PENALTY: -1.0 if index in self._penalized else 0.0,
         }
         if self._weighs_load:
-            parts[BINPACK], penalty = weigh(parts[BINPACK], state, self.ask.amount(state.have))
+            parts[BINPACK], penalty = weigh(
+                parts[BINPACK],
+                state,
+                self.ask.amount(state.have),
+                self._appetite,
+                state.overuse_change,
+            )
             if penalty:
                 parts[OUTSIDE_LOAD] = penalty
                 self._cluster.may_overload = True

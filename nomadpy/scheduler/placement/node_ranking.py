@@ -19,7 +19,7 @@ from nomadpy.scheduler.placement.feasibility import Feasibility, Requirements, a
 from nomadpy.scheduler.placement.gpu_aware import PerDevice
 from nomadpy.scheduler.placement.node_partition import OUTSIDE, Lane
 from nomadpy.scheduler.placement.node_table import NodeRow, NodeView
-from nomadpy.scheduler.placement.outside_load import weigh
+from nomadpy.scheduler.placement.outside_load import Appetite, weigh
 from nomadpy.scheduler.placement.ranking import PACK_SCORES, pack_score, with_devices
 from nomadpy.scheduler.placement.rejections import Refusals
 from nomadpy.scheduler.placement.resource_request import GroupAsk, NodeUse
@@ -39,8 +39,8 @@ class Wanted(msgspec.Struct, frozen=True):
     per_device: PerDevice | None = None
     """Typical CPU and memory per device, if the algorithm uses it."""
     lane: Lane | None = None
-    weighs_load: bool = False
-    """Whether outside load affects the scores."""
+    appetite: Appetite | None = None
+    """This is None if unreserved load does not affect the scores."""
 
     @property
     def score_in_lane(self) -> NodeScore:
@@ -84,7 +84,7 @@ class Wanted(msgspec.Struct, frozen=True):
                 self.ask.signature,
                 self.per_device,
                 self.lane,
-                self.weighs_load,
+                self.appetite,
             )
         )
 
@@ -139,13 +139,13 @@ class NodeRanking:
         # The view holds its rankings. A reference back would keep both until a scan of the whole heap.
         self._rows, self._log = view.rows, view.log
         self._packing = wanted.score_in_lane
-        self._ask, self._weighs_load = wanted.ask, wanted.weighs_load
+        self._ask, self._appetite = wanted.ask, wanted.appetite
         self.feasibility, self.filtered = able.feasibility, able.filtered
         self.affinity, self.feasible = able.affinity, able.feasible
         self.exhausted = Refusals()
         self._read = len(view.log)
         rows, shortage_of = view.rows, wanted.ask.shortage
-        packing_only = not (self.affinity or wanted.ask.prefers_devices or wanted.weighs_load)
+        packing_only = not (self.affinity or wanted.ask.prefers_devices or wanted.appetite)
         scores: list[tuple[int, float]] = []
         for position in self.feasible:
             row = rows[position]
@@ -189,8 +189,8 @@ class NodeRanking:
     def _score(self, position: int, row: NodeRow) -> float:
         """Packing, averaged with the affinities where there are any."""
         score, penalty = self._packing(row), 0.0
-        if self._weighs_load:
-            score, penalty = weigh(score, row, self._ask.amount(row.have))
+        if self._appetite:
+            score, penalty = weigh(score, row, self._ask.amount(row.have), self._appetite)
         affinity = self.affinity.get(position, 0.0)
         devices = self._ask.device_affinity(row) if self._ask.prefers_devices else 0.0
         if not affinity and not devices:

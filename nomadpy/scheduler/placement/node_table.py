@@ -103,7 +103,7 @@ class NodeView:
 
     rankings: cached rankings for these nodes, keyed by their inputs. log: the places whose rows changed, in order;
     each consumer tracks how far it has read. under_pressure: the nodes that pressure keeps out of the view, counted
-    when a placement first fails. has_outside_load: whether any of the nodes has had some.
+    when a placement first fails. has_unreserved_load: whether any of the nodes has had some.
     """
 
     def __init__(self, rows: list[NodeRow], in_pool: int, by_datacenter: dict[str, int]) -> None:
@@ -111,7 +111,7 @@ class NodeView:
         self.in_pool = in_pool
         self.by_datacenter = by_datacenter
         self.under_pressure: dict[str, int] | None = None
-        self.has_outside_load = any(row.have.outside for row in rows)
+        self.has_unreserved_load = any(row.have.unreserved for row in rows)
         self.place = {row.node.id: place for place, row in enumerate(rows)}
         self.log: list[int] = []
         self._held = _summed(row.beside for row in rows)
@@ -367,7 +367,9 @@ class NodeTable:
         row.node, row.have = node, capacity(node)
         for view in self._views.values():
             if node.id in view.place:
-                view.has_outside_load = view.has_outside_load or row.have.outside is not None
+                view.has_unreserved_load = (
+                    view.has_unreserved_load or row.have.unreserved is not None
+                )
                 view.changed(node.id, Amount(), 0, live=False)
 
     def _count(self, before: Allocation | None, after: Allocation | None) -> None:

@@ -115,12 +115,15 @@ def _show(call: Call, explanation: Row) -> int:
 def _show_loads(call: Call, nodes: list[Row]) -> None:
     rows = []
     for node in nodes:
-        capacity, reserved, outside = (
-            Load(*(resource[column] for resource in node["Resources"]))
-            for column in ("Capacity", "Reserved", "Outside")
+        capacity, reserved, outside, overuse = (
+            Load(*(resource.get(column, 0) for resource in node["Resources"]))
+            for column in ("Capacity", "Reserved", "Outside", "Overuse")
         )
         used = tasks_use(call.client, node["NodeID"])
-        rows += [[node["NodeName"], *row] for row in load_rows(capacity, reserved, used, outside)]
+        rows += [
+            [node["NodeName"], *row]
+            for row in load_rows(capacity, reserved, used, outside, overuse)
+        ]
     if rows:
         section("Node Load", table(f"Node|{LOAD_HEADER}", rows))
 
@@ -193,7 +196,7 @@ def _verdicts(group: Row, length: int, node_limit: int) -> list[str]:
         node_label = f"{verdict['NodeName']} ({short(verdict['NodeID'], length)})"
         if verdict["Fits"]:
             resource = verdict.get("Overloads")
-            caveat = f" (last resort: outside load takes the {resource})" if resource else ""
+            caveat = f" (last resort: unreserved load takes the {resource})" if resource else ""
             out.append(f"    {node_label} fits, score {verdict['Score']:.3f}{caveat}")
             continue
         count = len(verdict["Obstacles"])

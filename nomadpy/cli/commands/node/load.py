@@ -7,7 +7,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.models.nodes.outside_load import Load
 from nomadpy.runtime.printable import size
 
-LOAD_HEADER = "Resource|Capacity|Reserved|Used|Outside Load"
+LOAD_HEADER = "Resource|Capacity|Reserved|Used|Outside Load|Overuse"
 _LABELS = ("CPU", "Memory", "Disk")
 
 
@@ -21,9 +21,11 @@ def tasks_use(client: Client, node_id: str) -> Load | None:
     return Load(tasks["CPU"], tasks["MemoryMB"], tasks["DiskMB"]) if tasks else None
 
 
-def load_rows(capacity: Load, reserved: Load, used: Load | None, outside: Load) -> list[list[str]]:
+def load_rows(
+    capacity: Load, reserved: Load, used: Load | None, outside: Load, overuse: Load
+) -> list[list[str]]:
     """Return one row of LOAD_HEADER for each resource."""
-    columns = [_amounts(load) for load in (capacity, reserved, used, outside)]
+    columns = [_amounts(load) for load in (capacity, reserved, used, outside, overuse)]
     return [list(row) for row in zip(_LABELS, *columns, strict=True)]
 
 

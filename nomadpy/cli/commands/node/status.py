@@ -18,9 +18,11 @@ from nomadpy.models.nodes.node import DEPENDENCIES_ATTRIBUTE, NOT_RESPONDING, PR
 from nomadpy.models.nodes.outside_load import (
     OUTSIDE_LOAD_ATTRIBUTE,
     OVERLOADED_ATTRIBUTE,
+    OVERUSE_ATTRIBUTE,
     Load,
     parse_load,
 )
+from nomadpy.models.nodes.overuse import parse_overuse, total_of
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.printable import one_line, size
 
@@ -196,7 +198,7 @@ def _pressure(node: Row) -> list[tuple[str, object]]:
     if text := attributes.get(PRESSURE_ATTRIBUTE):
         rows.append(("Pressure", f"not accepting new allocations: {text}"))
     if resources := attributes.get(OVERLOADED_ATTRIBUTE):
-        text = f"allocations and outside load exceed its {resources}; to move some, run `nomadpy rebalance`"
+        text = f"reservations and unreserved load exceed its {resources}; to move some, run `nomadpy rebalance`"
         rows.append(("Overloaded", text))
     return rows
 
@@ -253,8 +255,10 @@ def _draining(client: Client, node: Row, id_length: int) -> None:
 def _load(client: Client, node: Row, allocs: list[Row]) -> str:
     is_reachable = node["Status"] == "ready" and node.get("StatusDescription") != NOT_RESPONDING
     used = tasks_use(client, node["ID"]) if is_reachable else None
-    outside = parse_load((node.get("Attributes") or {}).get(OUTSIDE_LOAD_ATTRIBUTE, ""))
-    return table(LOAD_HEADER, load_rows(_capacity(node), _reserved(allocs), used, outside))
+    attributes = node.get("Attributes") or {}
+    outside = parse_load(attributes.get(OUTSIDE_LOAD_ATTRIBUTE, ""))
+    overuse = total_of(parse_overuse(attributes.get(OVERUSE_ATTRIBUTE, "")).values())
+    return table(LOAD_HEADER, load_rows(_capacity(node), _reserved(allocs), used, outside, overuse))
 
 
 def _reserved(allocs: list[Row]) -> Load:

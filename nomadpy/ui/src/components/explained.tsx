@@ -41,7 +41,7 @@ export function Explained({ explanation }: { explanation: Explanation }) {
                     node.Fits ? (
                       <span class="status">
                         <Mark tone={node.Overloads ? "warning" : "good"} />
-                        {node.Overloads ? `last resort: outside load takes the ${node.Overloads}` : "fits"}
+                        {node.Overloads ? `last resort: unreserved load takes the ${node.Overloads}` : "fits"}
                       </span>
                     ) : (
                       <ul>

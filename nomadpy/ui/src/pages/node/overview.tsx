@@ -27,7 +27,7 @@ export function Overview({ node }: NodePartProps) {
         <p class="notice" data-tone="warning">
           <Status status="overloaded" tone="warning" />
           <span>
-            Allocations and outside load exceed this node's {overloaded}. To move some allocations, run <code>nomadpy rebalance</code>.
+            Reservations and unreserved load exceed this node's {overloaded}. To move some allocations, run <code>nomadpy rebalance</code>.
           </span>
         </p>
       )}
