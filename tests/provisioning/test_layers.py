@@ -4,6 +4,7 @@ import hashlib
 import io
 import os
 import platform
+import re
 import subprocess
 import sys
 import tarfile
@@ -157,3 +158,11 @@ def test_what_cannot_be_installed_is_rejected_with_the_next_step(tmp_path, monke
     monkeypatch.setattr(platform, "machine", lambda: "arm64")
     with pytest.raises(CliError, match="has to be compiled for aarch64"):
         runtime.build(print, [python_layer("aarch64"), policies_layer("aarch64")], tmp_path)
+
+
+def test_the_runtime_keeps_the_aws_services_that_the_source_calls():
+    root = Path(layers.__file__).parents[3]
+    sources = [*root.glob("nomadpy/**/*.py"), *root.glob("agent/**/*.py")]
+    pattern = re.compile(r'create_client\(\s*"([\w-]+)"')
+    called = {name for path in sources for name in pattern.findall(path.read_text())}
+    assert {"s3"} <= called <= set(layers._AWS_SERVICES)

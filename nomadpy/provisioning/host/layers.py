@@ -37,6 +37,8 @@ _UNUSED = (
         for name in ("config-", "idlelib", "lib-dynload/_test", "test", "tkinter", "turtle")
     ),
 )
+_AWS_SERVICES = ("ec2", "s3", "signin", "sso", "sso-oidc", "sts")
+"""The services that nomadpy and botocore's credential providers call. The other models are a fifth of the runtime's files."""
 _NEVER_IMPORTED = r"/site-packages/pygments/lexers/(?!__init__|_mapping|python)"
 # With --no-deps, nothing looks up the name nomadpy, which belongs to an unrelated project on PyPI.
 _PIP_INSTALL = (
@@ -145,6 +147,9 @@ def fill(
         variables={"TMPDIR": str(directory)},
     )
     shutil.rmtree(staging / "bin", ignore_errors=True)
+    for service in staging.glob("botocore/data/*/"):
+        if service.is_dir() and service.name not in _AWS_SERVICES:
+            shutil.rmtree(service)
     site.parent.mkdir(parents=True, exist_ok=True)
     staging.rename(site)
     compile_bytecode(python, site.parent)

@@ -116,11 +116,7 @@ def install(report: Report, names: list[str], *, updates_lists: bool = True) -> 
         try:
             _run_unattended(report, *_INSTALL, *accepted)
         finally:
-            warnings += [
-                f"The agent runs its own {name}. Disable the package's service: systemctl disable --now {name}"
-                for name in _RUN_BY_AGENT
-                if name in new and attempt("systemctl", "disable", "--now", name).returncode
-            ]
+            warnings += _disable_services([name for name in _RUN_BY_AGENT if name in new])
     # dpkg syncs what it unpacks, but not what the packages' scripts and services write.
     _flush("/etc", "/usr", "/var/lib")
     files.remove(_UNFINISHED)
@@ -136,6 +132,17 @@ def upgrade(report: Report) -> None:
     report("Installing updates")
     _run_unattended(report, "apt-get", "upgrade", "--yes", "--with-new-pkgs", "--no-remove", *_DPKG)
     _flush("/etc", "/usr", "/var/lib")
+
+
+def _disable_services(names: list[str]) -> list[str]:
+    """Return a warning for each that stays enabled. Every call of systemctl reloads systemd, so one tries them all."""
+    if not names or attempt("systemctl", "disable", "--now", *names).returncode == 0:
+        return []
+    return [
+        f"The agent runs its own {name}. Disable the package's service: systemctl disable --now {name}"
+        for name in names
+        if attempt("systemctl", "disable", "--now", name).returncode
+    ]
 
 
 def _flush(*paths: str | Path) -> None:
