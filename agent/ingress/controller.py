@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import msgspec
 
-from nomadpy.agent.ingress import in_progress
+from nomadpy.agent.ingress import boot, in_progress
 from nomadpy.agent.ingress.backend_tls import with_usable_cas
 from nomadpy.agent.ingress.backends import BUILTIN, unprotected_backends
 from nomadpy.agent.ingress.certificates import Certificates
@@ -54,6 +54,9 @@ SEARCH_S = 30.0
 """How often to look for HAProxy while it is not installed, and for updates to it afterward."""
 RETRY_S = 5.0
 """The delay before a rejected configuration is tried again."""
+BOOT_S = 30.0
+"""How long the ports stay closed after a boot. Then HAProxy starts with its last configuration, even without the servers."""
+_BOOT_POLL_S = 0.25
 RELEASE_S, _POLL_S = 2.0, 0.02
 
 
@@ -103,6 +106,10 @@ class IngressController:
         self._withheld: set[str] = set()
         """The backends that get no requests, because HAProxy failed to load their access rules."""
         self._problems: list[str] = []
+        self.reaches_cluster = True
+        """False while a route's instances are all on a network that this node has not joined."""
+        self._reconciling = asyncio.Lock()
+        self._is_closed = False
         self._is_drained = False
         self._is_excluded = False
         self._floating: FloatingIp | None = None
@@ -163,6 +170,13 @@ class IngressController:
         """Pass on the floating IP, because the host is shutting down."""
         if self._floating is not None:
             await self._floating.depart()
+
+    async def close(self) -> None:
+        """Refuse new connections and finish the requests in progress, because the host is shutting down. Raises HaproxyError."""
+        async with self._reconciling:
+            self._is_closed = True
+        if self.haproxy.is_configured:
+            await boot.finish_requests(self.haproxy)
 
     async def take(self, routes: list[Route], table: Table) -> Table:
         """Serve these routes and the table's host names. Returns the table that the built-in proxy needs for that."""
@@ -254,6 +268,8 @@ class IngressController:
 
     async def _supervise(self, group: asyncio.TaskGroup) -> NoReturn:
         await self._searched.wait()
+        with contextlib.suppress(HaproxyError, TimeoutError):
+            await self._until_it_can_serve()
         follower: asyncio.Task[NoReturn] | None = None
         while True:
             self._changed.clear()
@@ -267,7 +283,9 @@ class IngressController:
                 follower = None
             problems: list[str] = []
             try:
-                await self._reconcile(problems)
+                async with self._reconciling:
+                    if not self._is_closed:
+                        await self._reconcile(problems)
             except HaproxyError as error:
                 problems.append(error.message.replace(": ", "\n", 1))
             except OSError as error:
@@ -278,6 +296,18 @@ class IngressController:
                 await wait_at_most(self._changed, until_tick_s(CHECK_S) if busy else SEARCH_S)
                 if self._changed.is_set() or problems or not busy or not await self._is_steady():
                     break
+
+    async def _until_it_can_serve(self) -> None:
+        """After a boot, wait for the current instances and for the network that leads to them. Raises TimeoutError."""
+        haproxy = self.haproxy
+        if not (self._program and haproxy.is_configured) or await haproxy.api.worker():
+            return
+        async with asyncio.timeout(BOOT_S):
+            while True:
+                desired = self._desired if self.reaches_cluster else None
+                if desired and await boot.reaches_instances(desired.routes):
+                    return
+                await asyncio.sleep(_BOOT_POLL_S)
 
     async def _is_steady(self) -> bool:
         """Whether HAProxy still runs as it was left. Unlike `_reconcile`, this costs the same for any number of routes."""

@@ -148,11 +148,14 @@ class Haproxy:
         (self.directory / OUTPUT).write_bytes(b"")
         await self._until_replaced(worker)
 
+    async def close(self) -> None:
+        """Close the listeners. The worker finishes its requests, and the configuration stays for the next start."""
+        await self.workers.keep_current()
+        await self._until_closed(signal.SIGUSR1)
+
     async def stop(self, *, gracefully: bool) -> None:
         """Close the listeners, and delete the configuration and the keys."""
-        if gracefully:
-            await self.workers.keep_current()
-        await self._until_closed(signal.SIGUSR1 if gracefully else signal.SIGTERM)
+        await (self.close() if gracefully else self._until_closed(signal.SIGTERM))
         (self.directory / CONFIG).unlink(missing_ok=True)
         shutil.rmtree(self.directory / FILES, ignore_errors=True)
 

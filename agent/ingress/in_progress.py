@@ -43,18 +43,7 @@ def count_requests(
     workers: Sequence[WorkerOutput], alloc_ids: Collection[str]
 ) -> dict[str, InstanceRequests]:
     """Return the state of those allocations that are busy or still routed, from each worker's output for COMMANDS."""
-    enabled: set[str] = set()
-    requests: collections.Counter[str] = collections.Counter()
-    for worker in workers:
-        statistics, streams = worker.outputs
-        for row in csv.DictReader(statistics.splitlines()):
-            server = row.get("svname") or ""
-            if _alloc_id(server) in alloc_ids:
-                requests[server] += int(row["scur"] or 0)
-                if worker.is_current and not row["status"].startswith("MAINT"):
-                    enabled.add(server)
-        for server, count in _ENTRY.findall(streams):
-            requests[server] -= int(count)
+    requests, enabled = _by_server(workers)
     unfinished: collections.Counter[str] = collections.Counter()
     for server, count in requests.items():
         if count > 0 and server not in enabled:
@@ -65,6 +54,28 @@ def count_requests(
         for alloc_id in alloc_ids
         if unfinished[alloc_id] or alloc_id in routed
     }
+
+
+def has_requests(workers: Sequence[WorkerOutput]) -> bool:
+    """Whether any server has a request in progress."""
+    return any(count > 0 for count in _by_server(workers)[0].values())
+
+
+def _by_server(workers: Sequence[WorkerOutput]) -> tuple[collections.Counter[str], set[str]]:
+    """Return each server's requests, and the servers that get new ones."""
+    enabled: set[str] = set()
+    requests: collections.Counter[str] = collections.Counter()
+    for worker in workers:
+        statistics, streams = worker.outputs
+        for row in csv.DictReader(statistics.splitlines()):
+            # The other backends pass whole connections to a second frontend.
+            if (row.get("# pxname") or "").startswith(("route:", "auth:", "hosts:")):
+                requests[row["svname"]] += int(row["scur"] or 0)
+                if worker.is_current and not row["status"].startswith("MAINT"):
+                    enabled.add(row["svname"])
+        for server, count in _ENTRY.findall(streams):
+            requests[server] -= int(count)
+    return requests, enabled
 
 
 def _alloc_id(server: str) -> str:

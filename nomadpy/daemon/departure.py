@@ -20,12 +20,14 @@ from nomadpy.runtime.errors import NomadError
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
+    from nomadpy.agent.ingress.controller import IngressController
     from nomadpy.daemon.process import Node
 
 log = logs.get(__name__)
 
 _STEP_S = 5.0
 """The other hosts may be shutting down too, so no step waits long for them."""
+_REQUESTS_S = 120.0
 _STOP_LIMIT_US = 15 * 60 * 10**6
 
 
@@ -56,13 +58,18 @@ async def _hand_over(node: Node, notifier: systemd.Notifier, kind: str) -> None:
     notifier.send(f"EXTEND_TIMEOUT_USEC={_STOP_LIMIT_US}")
     async with asyncio.TaskGroup() as group:
         if node.proxy is not None and node.proxy.ingress is not None:
-            group.create_task(_attempt("floating IP", node.proxy.ingress.depart()), name="depart")
+            group.create_task(_close_ingress(node.proxy.ingress), name="depart")
         if kind == "reboot":
             await _attempt("announcement", _report(node, is_back=False))
         if node.server and node.server.raft.is_leader and len(node.server.configuration()) > 1:
             await _attempt("leadership", node.server.raft.transfer_leadership(None))
     if node.agent is not None:
         await stop_tasks(node.agent)
+
+
+async def _close_ingress(ingress: IngressController) -> None:
+    await _attempt("floating IP", ingress.depart())
+    await _attempt("requests in progress", ingress.close(), timeout_s=_REQUESTS_S)
 
 
 async def stop_tasks(agent: Agent) -> None:
@@ -114,9 +121,9 @@ async def _report(node: Node, *, is_back: bool, keeps_tasks: bool = False) -> No
         await node.agent.caller.call(NODE_REBOOT, report, timeout_s=_STEP_S)
 
 
-async def _attempt(step: str, work: Awaitable[None]) -> None:
+async def _attempt(step: str, work: Awaitable[None], *, timeout_s: float = _STEP_S) -> None:
     try:
-        async with asyncio.timeout(_STEP_S):
+        async with asyncio.timeout(timeout_s):
             await work
     except (NomadError, TimeoutError) as error:
         log.warning("a handover step failed", step=step, error=str(error) or "timed out")

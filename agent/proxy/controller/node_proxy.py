@@ -261,6 +261,10 @@ class NodeProxy:
         table = await self._with_published_ports(reachable_from(table, *location), residents)
         if self.ingress is not None:
             routes = [reachable_route(route, *location) for route in known.routes]
+            self.ingress.reaches_cluster = all(
+                route.instances or not whole.instances
+                for route, whole in zip(routes, known.routes, strict=True)
+            )
             self.ingress.set_role(
                 known.floating_peers,
                 is_drained=location[0] in known.drained_nodes,

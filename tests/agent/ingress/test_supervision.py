@@ -12,10 +12,11 @@ from unittest import mock
 
 import psutil
 import pytest
+from aiohttp import web
 
 from nomadpy.agent.ingress import controller
 from nomadpy.models.nodes.proxy import ProxiedService
-from tests.support.agent.ingress_world import HOST, ingress_node, route
+from tests.support.agent.ingress_world import HOST, free_ports, ingress_node, instance_at, route
 from tests.support.package_updates import install_copy
 from tests.support.waiting import until
 
@@ -36,7 +37,8 @@ async def reported(node, text):
     await until(poll)
 
 
-async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_path):
+async def test_haproxy_outlives_the_agent_and_restarts_without_the_servers(tmp_path, monkeypatch):
+    monkeypatch.setattr(controller, "BOOT_S", 0.5)
     async with ingress_node(tmp_path) as node:
         backend_1, backend_2 = await node.instance("one"), await node.instance("two")
         await node.serve(route("web", backend_1))
@@ -294,3 +296,42 @@ async def test_listeners_that_outlast_a_crash_by_a_moment_do_not_stop_the_ingres
         await until(lambda: mock.call("HAProxy started", version=mock.ANY) in log.info.mock_calls)
         assert mock.call("HAProxy stopped") not in log.info.mock_calls
         assert await node.responds(PLAIN) == 200
+
+
+async def test_a_shutdown_refuses_new_connections_and_finishes_the_others(tmp_path):
+    started, may_finish = asyncio.Event(), asyncio.Event()
+
+    async def handle(_request):
+        started.set()
+        await may_finish.wait()
+        return web.Response(text="finished")
+
+    async def is_refused():
+        return not await node.responds(f"{PLAIN}/.unrouted", "-H", "Host: other.test")
+
+    async with ingress_node(tmp_path) as node:
+        await node.serve(route("web", await node.server("one", handle)))
+        slow = asyncio.create_task(node.get(PLAIN))
+        await started.wait()
+        closing = asyncio.create_task(node.controller.close())
+        await until(is_refused)
+        assert not (await asyncio.wait([closing], timeout=2))[0]
+        may_finish.set()
+        await closing
+        assert (await slow).text == "finished"
+        await node.serve(route("web", await node.instance("two")), wait=False)
+        assert await is_refused()
+        assert node.haproxy.is_configured
+
+
+async def test_after_a_boot_the_ports_open_once_the_instances_are_reachable(tmp_path):
+    async with ingress_node(tmp_path) as node:
+        await node.serve(route("web", await node.instance("old")))
+        await node.controller.close()
+        await node.stop_agent()
+        node.start_agent()
+        [closed_port] = free_ports(1)
+        await node.serve(route("web", instance_at("unreachable", closed_port)), wait=False)
+        assert [await node.responds(PLAIN) for _ in range(20)] == [0] * 20
+        await node.serve(route("web", await node.instance("new")), wait=False)
+        assert await until(lambda: node.responds(PLAIN)) == 200
