@@ -10,7 +10,7 @@ from nomadpy.api_client.routes.jobs import job_document, job_stubs
 from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_node
 from nomadpy.api_client.views import view
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import has_local_data
+from nomadpy.models.allocations.handover import has_local_data, may_start_first
 from nomadpy.models.allocations.interruptions import FAIL, RECOVER, policy_of
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.alerts import AGENT_RESTART, RESTART
@@ -223,9 +223,8 @@ def _effect(local: Sequence[Allocation], *, drains: bool) -> str:
     if policy_of(alloc) == FAIL and not drains:
         return "Stopped, and not restarted"
     if drains and not has_local_data(alloc):
-        return (
-            "" if group.count > 1 else "Down until it starts on another host, or this one is back"
-        )
+        stays_up = group.count > 1 or may_start_first(alloc, alloc.job, group)
+        return "" if stays_up else "Down until it starts on another host, or this one is back"
     if group.count > len(local):
         return "Served by its other instances"
     return _DOWN

@@ -10,9 +10,9 @@ from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, stopping, terminal
 from nomadpy.models.base import ZERO_TIME
-from nomadpy.models.jobs.job import find_group
-from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
-from nomadpy.models.nodes.node import Node
+from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, is_converted
+from nomadpy.models.nodes.node import Node, reboots_in_place
 
 NOT_NEEDED = "alloc not needed due to job update"
 UPDATING = "alloc is being updated due to job update"
@@ -20,6 +20,8 @@ UNREPLACED = "alloc was kept since nothing could replace it while its node was d
 DECLARED_LOST = "Node declared lost by an operator"
 DISK_LOST = "Started with an empty ephemeral disk"
 """The start of the client description of an allocation that could not inherit its disk."""
+START_FIRST_KEY = "nomadpy_start_first"
+"""The group meta key that asks a drain to start an only instance's replacement first."""
 UNPLACED_RETENTION_NS = 24 * 3600 * 10**9
 """How long a disk is kept for a replacement that has not been placed."""
 
@@ -55,6 +57,26 @@ def stays_for_reboot(alloc: Allocation) -> bool:
     is_batch = alloc.job is not None and alloc.job.type == "batch"
     restarts = policy == interruptions.RECOVER if is_batch else policy != interruptions.FAIL
     return restarts and has_local_data(alloc)
+
+
+def is_replaced_first(alloc: Allocation, job: Job, group: TaskGroup, node: Node | None) -> bool:
+    """Whether it keeps serving on its draining node until a replacement does."""
+    if node is None or node.drain_strategy is None or reboots_in_place(node):
+        return False
+    return may_start_first(alloc, job, group)
+
+
+def may_start_first(alloc: Allocation, job: Job, group: TaskGroup) -> bool:
+    """Whether it is a group's only instance, and a drain may start its replacement before stopping it.
+
+    An imported service has canaries if it may run twice. A job file keeps Nomad's order unless it asks for this one.
+    """
+    may_run_twice = is_converted(job.meta) and group.update is not None and group.update.canary > 0
+    is_wanted = may_run_twice or (group.meta or {}).get(START_FIRST_KEY) == "true"
+    writes = any(not request.read_only for request in (group.volumes or {}).values())
+    is_stateless = not (writes or keeps_disk(alloc) or has_local_data(alloc))
+    is_only_instance = job.type == "service" and group.count == 1
+    return is_wanted and is_stateless and is_only_instance and alloc.client_status == "running"
 
 
 def is_retired(alloc: Allocation) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from nomadpy.models import gotime
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
-from nomadpy.models.allocations.handover import UNREPLACED
+from nomadpy.models.allocations.handover import UNREPLACED, is_replaced_first
 from nomadpy.models.allocations.serving import elected, not_serving
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
@@ -157,6 +157,11 @@ class GroupReconciler:
             standby_ids = {alloc.id for alloc in standby}
             kept = [alloc for alloc in kept if alloc.id not in standby_ids]
             updates["ignore"] += len(standby)
+        if group.count == 1 and not canaries.canarying:
+            # Leaving it out opens its slot. The drain marks it for migration once the replacement serves.
+            staying = [alloc for alloc in kept if not self._is_replaced_first(alloc, job, group)]
+            updates["ignore"] += len(kept) - len(staying)
+            kept = staying
 
         count = group.count
         running = len(kept) + len(sets.migrating)
@@ -255,6 +260,13 @@ class GroupReconciler:
         busy = slots or destructive or in_place or migrating or sets.failed_later
         if busy or missing_canaries or not self._rollout.is_complete(group):
             self._complete = False
+
+    def _is_replaced_first(self, alloc: Allocation, job: Job, group: TaskGroup) -> bool:
+        # A new version must go through its deployment, which replaces the allocation anyway.
+        is_current = same_version(alloc.job, job)
+        return is_current and is_replaced_first(
+            alloc, job, group, self._snapshot.node(alloc.node_id)
+        )
 
     def _stop_unneeded_canaries(
         self, allocs: list[Allocation], updates: dict[str, int]
@@ -507,13 +519,14 @@ def _replace_exhausted(job: Job, group: TaskGroup, sets: AllocSets) -> None:
     sets.failed_now.extend(given_up.values())
 
 
-def _recency(alloc: Allocation) -> tuple[bool, bool, int, int, str]:
+def _recency(alloc: Allocation) -> tuple[bool, bool, int, bool, int, str]:
     """The sort key for allocations with the same name. The last one is kept."""
     status = alloc.deployment_status
     return (
         alloc.client_status != "unknown",
         status is None or status.healthy is not False,
         alloc.job.version if alloc.job is not None else -1,
+        alloc.client_status == "running",
         alloc.create_index,
         alloc.id,
     )

@@ -128,9 +128,9 @@ class Drainer(Duty):
             transition = DesiredTransition(no_shutdown_delay=True)
             transitions = {alloc.id: transition for alloc in step.interrupt}
             await core.propose(AllocTransition(transitions=transitions, evaluations=[]))
-        if step.migrate:
+        if step.migrate or step.replace:
             evaluations: dict[tuple[str, str], Evaluation] = {}
-            for alloc in step.migrate:
+            for alloc in (*step.migrate, *step.replace):
                 key = (alloc.namespace, alloc.job_id)
                 job = snapshot.job(*key) or alloc.job
                 if key not in evaluations and job is not None:
@@ -146,7 +146,7 @@ class Drainer(Duty):
             log.info(
                 "migrating allocations off a draining node",
                 node_id=node_id,
-                count=len(step.migrate),
+                count=len(step.migrate) + len(step.replace),
             )
         if step.overruled:
             self._overridden.setdefault(node_id, set()).update(step.overruled)

@@ -27,6 +27,7 @@ from nomadpy.models.nodes.node import Node, is_rebooting, reboots_in_place
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.availability import Budget, budget_of, is_moving, is_up, up_since_ns
+from nomadpy.server.cluster.drains.start_first import overlap_of
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.health.service_roles import TAGS as HEALTH_TAGS
 from nomadpy.state.engine.snapshot import Snapshot
@@ -52,6 +53,7 @@ class Remaining(msgspec.Struct, frozen=True, kw_only=True):
     text: str
     overrules: bool = False
     look_again_ns: int = 0
+    needs_evaluation: bool = False
 
 
 class DrainStep(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,10 +62,12 @@ class DrainStep(msgspec.Struct, frozen=True, kw_only=True):
     `migrate` lists the allocations to move, and `done` means that none remain. `deadline_ns` is
     when to check again, or 0. `overruled` lists the groups (JOB/GROUP) that the deadline takes
     below their minimum availability. `interrupt` lists the workers that can no longer wait for their runs.
+    `replace` lists the allocations whose replacements must be placed while they keep running.
     """
 
     migrate: list[Allocation] = []
     interrupt: list[Allocation] = []
+    replace: list[Allocation] = []
     done: bool = False
     deadline_ns: int = 0
     overruled: list[str] = []
@@ -82,6 +86,7 @@ def decide(snapshot: Snapshot, node: Node, *, now_ns: int) -> DrainStep:
     return DrainStep(
         migrate=[entry.alloc for entry in pending if entry.leaves],
         interrupt=[entry.alloc for entry in pending if forced and _finishes_runs(entry.alloc)],
+        replace=[entry.alloc for entry in pending if entry.needs_evaluation],
         deadline_ns=min((deadline for deadline in deadlines if deadline), default=0),
         overruled=sorted(
             {
@@ -121,7 +126,9 @@ def remaining(snapshot: Snapshot, node: Node, *, now_ns: int) -> list[Remaining]
     others.sort(key=lambda alloc: alloc.id not in unhealthy or is_moving(alloc))
     allowances: dict[tuple[str, str, str], _Allowance] = {}
     entries = [
-        _moving(node, alloc) or _waiting(snapshot, alloc, allowances, forced=forced, now_ns=now_ns)
+        _moving(node, alloc)
+        or (None if forced else _overlapping(snapshot, node, alloc, now_ns))
+        or _waiting(snapshot, alloc, allowances, forced=forced, now_ns=now_ns)
         for alloc in others
     ]
     for alloc in system:
@@ -266,6 +273,15 @@ def _moving(node: Node, alloc: Allocation) -> Remaining | None:
         text = "marked for migration; waiting for the scheduler to replace it"
         return Remaining(alloc=alloc, reason="replacing", text=text)
     return None
+
+
+def _overlapping(
+    snapshot: Snapshot, node: Node, alloc: Allocation, now_ns: int
+) -> Remaining | None:
+    """Describe an allocation that waits for its replacement to serve."""
+    if (overlap := overlap_of(snapshot, node, alloc, now_ns)) is None:
+        return None
+    return Remaining(alloc=alloc, reason="replacing", **overlap._asdict())
 
 
 class _Allowance:

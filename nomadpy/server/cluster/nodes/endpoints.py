@@ -13,6 +13,7 @@ from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import nodes
 from nomadpy.runtime.errors import NotFoundError, ValidationError
+from nomadpy.server.cluster.drains.start_first import overlapping_jobs
 from nomadpy.server.cluster.liveness.node_events import node_event
 from nomadpy.server.kernel.endpoint_base import Services, evaluations_of, written
 from nomadpy.server.kernel.reads.job_secrets import SecretsView
@@ -115,6 +116,11 @@ class NodeWrites:
             message = "Node drain strategy unset"
             if request.mark_eligible:
                 evaluations = self._system_evaluations(node, now_ns)
+            # These may have a replacement that is no longer needed.
+            evaluations += [
+                new_evaluations.for_job(job, "node-update", entropy=core.entropy, now_ns=now_ns)
+                for job in overlapping_jobs(core.snapshot(), node)
+            ]
         applied = await core.propose(
             commands.NodeDrain(
                 node_id=node.id,
