@@ -160,5 +160,7 @@ def test_an_image_that_docker_cannot_export_names_the_way_out(app, registry):
     registry.gzip_level = 6
     publish(registry, 10)
     # This namespace lacks the shared layer.
-    done = app.attempt(sys.executable, "-m", "nomadpy", "up", "-dry-run", "-build", "-namespace=empty")
+    done = app.attempt(
+        sys.executable, "-m", "nomadpy", "up", "-dry-run", "-build", "-namespace=empty"
+    )
     assert done.returncode == 0 or "run `nomadpy registry login`" in done.stdout
