@@ -20,6 +20,11 @@ printf '#!/bin/sh\\nsleep 6; echo; echo done\\n' >cgi-bin/slow && chmod +x cgi-b
 exec httpd -f -p 80"""
 
 
+@pytest.fixture(scope="module")
+def site(_site):
+    return _site.build_default()
+
+
 def connect(site, first):
     """Like a browser, try the next address if a host refuses the connection or is off."""
     for host in (first, *site.hosts):
@@ -42,8 +47,7 @@ def sender(site, path):
     return send
 
 
-def test_cluster_reboot_fails_no_request_to_a_single_instance(_site):
-    site = _site.build_default()
+def test_cluster_reboot_fails_no_request_to_a_single_instance(site):
     service = {
         "build": ".",
         "init": True,
