@@ -72,6 +72,8 @@ class Inputs:
     """The names of the findings that the files accept. The format sets it."""
     compose_semantics: bool = False
     """Whether Compose files behave as in Docker Compose instead of Swarm."""
+    formats_jobs: bool = True
+    """Whether to indent and align the job files, which takes a third of a conversion's time."""
     cluster: Cluster = field(default_factory=Cluster)
     provide_image: Callable[[ImageSource], str] | None = None
     """Returns a task's `image` for a source. Without it, all images must be in a registry."""

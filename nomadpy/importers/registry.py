@@ -54,6 +54,8 @@ def convert(name: str, inputs: Inputs) -> tuple[Stack, list[Finding]]:
     for workload in workloads:
         workload.namespace = workload.namespace or inputs.namespace or "default"
         workload.restarts_in_new_containers = key != "compose"
-    stack = stack_of(inputs.stack_name(workloads[0].id), workloads)
+    stack = stack_of(
+        inputs.stack_name(workloads[0].id), workloads, is_formatted=inputs.formats_jobs
+    )
     omit_harmless(inputs.reported, chosen.harmless)
     return stack, accepting(findings(inputs.reported, chosen.reasons), inputs.accepted)

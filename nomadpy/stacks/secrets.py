@@ -1,8 +1,11 @@
 """Read and write a stack's secret variables, through references if the token cannot read them. Functions raise CliError."""
 
 import json
+import re
+import weakref
 from collections.abc import Iterable
 
+from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError, ignoring_status
 from nomadpy.api_client.routes.variables import Items, read_variable, write_items
@@ -13,6 +16,9 @@ from nomadpy.models.stacks.secret_references import references_in
 from nomadpy.runtime.printable import in_sentence, one_line
 
 PLAIN_VALUE_ADVICE = "Set settings that are not secret, such as host names and image tags, in the shell or with -env-file."
+_OWNER = re.compile(r"^.*/(?=~)")
+_denied_reads: weakref.WeakKeyDictionary[Client, set[tuple[str, str]]] = weakref.WeakKeyDictionary()
+"""The namespaces and kinds of variables that each client could only match. Explaining a denial takes further requests."""
 _COMMAND_ITEMS = ("command_", "entrypoint_")
 
 
@@ -28,6 +34,11 @@ def read_secret(
 
     candidates: the items that it may have. Those that it has are returned as they are.
     """
+    denied = _denied_reads.setdefault(client, set())
+    kind = (namespace, _OWNER.sub("", RELEASE_SUFFIX.sub("/~release", path)))
+    if kind in denied:
+        with ignoring_status(403):
+            return _match(client, path, namespace, candidates)
     try:
         return read_variable(client, path, namespace)
     except ApiError as denial:
@@ -35,13 +46,19 @@ def read_secret(
             raise
         # Servers of 0.5.0 lack the route.
         with ignoring_status(403, 404, 405, 501):
-            body = {"Path": path, "Items": candidates}
-            query = {"namespace": namespace}
-            document = client.put("/v1/stacks/secrets/match", body, query, doing=f"reading {path}")
-            return view(Variable, document) if document else None
+            variable = _match(client, path, namespace, candidates)
+            denied.add(kind)
+            return variable
         if optional:
             return None
         raise
+
+
+def _match(client: Client, path: str, namespace: str, candidates: Items | None) -> Variable | None:
+    body = {"Path": path, "Items": candidates}
+    query = {"namespace": namespace}
+    document = client.put("/v1/stacks/secrets/match", body, query, doing=f"reading {path}")
+    return view(Variable, document) if document else None
 
 
 def secret_items(

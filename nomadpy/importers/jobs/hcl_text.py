@@ -38,9 +38,10 @@ class Block:
         self.blocks.append(Block(kind, label, **attributes))
         return self.blocks[-1]
 
-    def text(self) -> str:
+    def text(self, *, is_formatted: bool = True) -> str:
         """Render the block as a file. A block without a kind renders only its body."""
-        return format_text((self._render_block() if self._head else self._body()) + "\n")
+        text = (self._render_block() if self._head else self._body()) + "\n"
+        return format_text(text) if is_formatted else text
 
     def _render_block(self) -> str:
         body = self._body()

@@ -73,7 +73,7 @@ class Stack(NamedTuple):
     """The storage decisions, if it was converted for a live cluster."""
 
 
-def stack_of(name: str, workloads: list[Workload]) -> Stack:
+def stack_of(name: str, workloads: list[Workload], *, is_formatted: bool = True) -> Stack:
     """Raises InvalidRequestError if a workload cannot be converted to a job."""
     if len(workloads) > MAX_JOBS:
         raise InvalidRequestError(
@@ -90,7 +90,7 @@ def stack_of(name: str, workloads: list[Workload]) -> Stack:
     for workload in ordered:
         _adapt(workload)
         try:
-            text = _job_block(workload, routes, stack).text()
+            text = _job_block(workload, routes, stack).text(is_formatted=is_formatted)
             job = parse_job(NamedText(f"{workload.id}.hcl", text), {})
             check(canonicalize(decode(job, Job)))
         except HclError as cause:

@@ -286,6 +286,7 @@ class ComposeConversion:
     def _release(self, provide: Provide, job_ids: Collection[str]) -> Stack:
         return ValueHider(
             self._client,
+            self._namespace,
             {job.id: job for job in self.state.specs},
             build=lambda values: self._with_variables(
                 only(self._convert(provide, values)[0], job_ids)
@@ -306,6 +307,8 @@ class ComposeConversion:
         self, provide: Provide, values: PrivateValues | None = None
     ) -> tuple[Stack, list[Finding]]:
         created: list[StackStorage] = []
+        # With Swarm's semantics, a draft can be deployed as it is.
+        is_discarded = self._images.dry_run and self.inputs.compose_semantics
 
         def new_storage(_project: str) -> StackStorage:
             created.append(dataclasses.replace(self._new_storage(), private_values=values))
@@ -317,6 +320,7 @@ class ComposeConversion:
                 services=self.inputs.services,
                 reported=[],
                 provide_image=provide,
+                formats_jobs=not (self._sources.is_read_only or is_discarded),
                 storage=new_storage,
             )
             stack, report = convert("compose", inputs)

@@ -1,10 +1,12 @@
 """Decide which jobs keep their values from `.env`, `env_file` and the shell in the release's variable."""
 
+import functools
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.views import view
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.importers.stack_storage import PrivateValues
 from nomadpy.models.jobs.job import Job
@@ -22,6 +24,7 @@ class ValueHider:
     """deployed: the stack's jobs by ID. build: converts the files. is_replaced: whether deploying a job replaces its tasks."""
 
     client: Client
+    namespace: str
     deployed: dict[str, Job]
     build: Callable[[PrivateValues], Stack]
     is_replaced: Callable[[JobText], bool]
@@ -31,18 +34,22 @@ class ValueHider:
 
     def stack(self) -> Stack:
         """Return the stack with as many values hidden as possible, and warn about the others. Raises CliError."""
-        found = PrivateValues()
-        plain = self.build(found)
-        jobs = [job for job in plain.jobs if job.id in found.jobs]
+        # The jobs that already hide their values usually go on doing so, which saves a conversion.
+        found = PrivateValues(set(self._already_hidden))
+        stack = self.build(found)
+        jobs = [job for job in stack.jobs if job.id in found.jobs]
         obstacles = {job.id: self._obstacle(job, found) for job in jobs}
         hidden = {job_id for job_id, obstacle in obstacles.items() if not obstacle}
-        stack = self.build(PrivateValues(hidden)) if hidden else plain
+        if hidden != found.hidden & obstacles.keys():
+            stack = self.build(PrivateValues(hidden))
         # Unchanged values are already stored, so they need no write access.
         unsaved = hidden & {variable.job for variable in stack.variables if variable.imported}
         if self.is_read_only:
             unsaved = set()
         if denied := {
-            job.id for job in jobs if job.id in unsaved and not self._may_use(job, write=True)
+            job.id
+            for job in jobs
+            if job.id in unsaved and not self._may_use(view(Job, job.job), write=True)
         }:
             obstacles |= dict.fromkeys(denied, _NO_ACCESS)
             stack = self.build(PrivateValues(hidden - denied))
@@ -53,28 +60,38 @@ class ValueHider:
         """Return why a job's values must stay in it, or ""."""
         if job.id in found.oversized:
             return "they do not fit in 64 KiB along with the service's secrets and small files"
-        if not self._may_use(job, write=False):
+        if job.id not in self._already_hidden and not self._may_use(
+            view(Job, job.job), write=False
+        ):
             return _NO_ACCESS
-        is_running = self._was_plain(job) and self.deployed[job.id].status != "dead"
+        is_running = self._was_plain(job.id) and self.deployed[job.id].status != "dead"
         if is_running and not self.is_replaced(job):
             return "moving them would restart the service; its next update does that"
         return ""
 
-    def _was_plain(self, job: JobText) -> bool:
-        old = self.deployed.get(job.id)
+    @functools.cached_property
+    def _already_hidden(self) -> set[str]:
+        """The deployed jobs that keep their values in a variable, if the token can use that."""
+        jobs = (job for job in self.deployed.values() if not self._was_plain(job.id))
+        return {job.id for job in jobs if self._may_use(job, write=False)}
+
+    def _was_plain(self, job_id: str) -> bool:
+        old = self.deployed.get(job_id)
         return old is not None and not any(values_path(old, *pair) for pair in job_tasks(old))
 
-    def _may_use(self, job: JobText, *, write: bool) -> bool:
+    def _may_use(self, job: Job, *, write: bool) -> bool:
         """Check the token's access with a request that cannot succeed."""
-        path = f"/v1/var/nomad/jobs/{job.id}/{job_tasks(job.job)[0][0].name}{_ANY_RELEASE}"
-        scope = {"namespace": job.namespace}
+        path = f"nomad/jobs/{job.id}/{job_tasks(job)[0][0].name}{_ANY_RELEASE}"
+        scope = {"namespace": self.namespace}
         try:
             if write:
                 self.client.put(
-                    path, {"Items": {"probe": "probe"}}, {**scope, "cas": _UNREACHABLE_INDEX}
+                    f"/v1/var/{path}",
+                    {"Items": {"probe": "probe"}},
+                    {**scope, "cas": _UNREACHABLE_INDEX},
                 )
             else:
-                read_secret(self.client, path.removeprefix("/v1/var/"), job.namespace)
+                read_secret(self.client, path, self.namespace)
         except ApiError as error:
             return error.code != 403
         return True

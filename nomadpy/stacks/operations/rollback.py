@@ -9,6 +9,7 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.routes.lookups import find
+from nomadpy.api_client.routes.releases import roll_back
 from nomadpy.api_client.settings import format_command
 from nomadpy.api_client.views import view, views
 from nomadpy.importers.jobs.stack import JobText, Stack
@@ -60,6 +61,10 @@ def plan_rollback(
             f'The token needs submit-job and the stack\'s record in namespace "{state.namespace}".'
         )
         raise ApiError(403, "Permission denied", "rolling back", advice)
+    if is_redacted and known.releases:
+        # Without revert-job, this is denied before anything else is reported.
+        probe = {"Stack": state.name, "RollbackTo": known.releases[-1].number, "DryRun": True}
+        roll_back(client, state.namespace, probe)
     if number is None:
         target, description = known.rollback_target(), "earlier good release"
     else:
