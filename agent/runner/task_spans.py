@@ -1,5 +1,7 @@
 """Emit the client's spans: a task's preparation, its downloads and its start."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from nomadpy.agent.runner.observers import TaskChange
@@ -28,13 +30,19 @@ class _Step(msgspec.Struct):
 class TaskSpans:
     """A TaskObserver that adds spans below the placement of each task's allocation."""
 
-    def __init__(self, emit: Emit, clock: Clock) -> None:
+    def __init__(
+        self, emit: Emit, clock: Clock, is_enabled: Callable[[], bool] = lambda: True
+    ) -> None:
         self._emit = emit
+        self._is_enabled = is_enabled
         self._clock = clock
         self._steps: dict[tuple[str, str], _Step] = {}
 
     def task_changed(self, change: TaskChange) -> None:
         """See TaskObserver."""
+        if not self._is_enabled():
+            self._steps.clear()
+            return
         key, now_ns = (change.alloc.id, change.task.name), self._clock.now_ns()
         restarts = change.record.state.restarts
         step = self._steps.get(key)

@@ -89,9 +89,12 @@ class TaskLogService:
         )
         self._clock = clock
         self._node = node
-        self._shippers = [
-            Shipper(self.store, receiver, node, clock, entropy) for receiver in _receivers(settings)
-        ]
+        self._entropy = entropy
+        self._own = settings
+        self._shippers = self._new_shippers(settings)
+        self._from_cluster = TaskLogs()
+        self._cluster_shippers: list[Shipper] = []
+        self._reconfigured = asyncio.Event()
         self.ready = asyncio.Event()
         self._searches: Counter[str] = Counter()
         # More threads would only take the interpreter lock from the event loop more often.
@@ -108,6 +111,47 @@ class TaskLogService:
             group.create_task(self.store.run(), name="log-retention")
             for shipper in self._shippers:
                 group.create_task(shipper.run(), name=f"log-shipping-{shipper.name}")
+            await self._reconfigured.wait()
+            while True:
+                await self._ship_for_cluster()
+
+    def ship_to(self, receivers: TaskLogs) -> list[str]:
+        """Replace the receivers from the cluster's settings. Raises ConfigError.
+
+        Returns the names of those that are ignored, because the agent's own configuration has one of the same kind.
+        """
+        ignored = [
+            name
+            for name in ("otlp", "syslog")
+            if getattr(receivers, name) and getattr(self._own, name)
+        ]
+        receivers = msgspec.structs.replace(receivers, **dict.fromkeys(ignored))
+        if receivers != self._from_cluster:
+            self._cluster_shippers = self._new_shippers(receivers)
+            self._from_cluster = receivers
+            self._reconfigured.set()
+        return ignored
+
+    def _new_shippers(self, settings: TaskLogs) -> list[Shipper]:
+        return [
+            Shipper(self.store, receiver, self._node, self._clock, self._entropy)
+            for receiver in _receivers(settings)
+        ]
+
+    async def _ship_for_cluster(self) -> None:
+        """Return once the receivers have changed. The next shippers continue from the checkpoints that these leave."""
+        self._reconfigured.clear()
+        shippers = self._cluster_shippers
+        for shipper in shippers:
+            await shipper.load()
+        async with asyncio.TaskGroup() as group:
+            tasks = [
+                group.create_task(row.run(), name=f"log-shipping-{row.name}") for row in shippers
+            ]
+            await asyncio.sleep(0)  # A task that is canceled before it starts does not clean up.
+            await self._reconfigured.wait()
+            for task in tasks:
+                task.cancel()
 
     async def retain(self, alloc: Allocation, added_ns: int) -> None:
         """Keep the logs of an allocation whose directory is about to be removed."""
@@ -178,7 +222,7 @@ class TaskLogService:
         )
         registry.total(f"{_METRICS}.evicted_allocations", self.store.evicted)
         registry.total(f"{_METRICS}.retention_failures", self.store.failures)
-        for shipper in self._shippers:
+        for shipper in (*self._shippers, *self._cluster_shippers):
             for name, value in vars(shipper.counters).items():
                 registry.total(f"{_METRICS}.shipping.{name}", value, receiver=shipper.name)
 

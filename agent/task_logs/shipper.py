@@ -134,6 +134,7 @@ class Shipper:
         finally:
             # This is short, and saves a clean shutdown from repeating lines.
             self._write_checkpoint(msgspec.json.encode(self._state))
+            self._store.on_discard.remove(self._discarded)
             await self._receiver.close()
 
     async def _step(self) -> None:

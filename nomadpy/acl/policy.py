@@ -133,9 +133,9 @@ OPERATOR_POLICIES = {
     "write": ("keyring-read", "keyring-rotate", "keyring-delete", "license-read", "snapshot-save"),
 }
 OPERATOR_CAPABILITIES = frozenset(
-    # No level implies inject-faults: it is not a Nomad capability, and write access should not include breaking
-    # things.
-    (DENY, *OPERATOR_POLICIES["write"], "inject-faults")
+    # No level implies the last two, which are not Nomad capabilities. Write access should not include breaking things, and
+    # plan-cluster reads policies and auth methods, which otherwise needs a management token.
+    (DENY, *OPERATOR_POLICIES["write"], "inject-faults", "plan-cluster")
 )
 SENTINEL_POLICIES = {
     DENY: (DENY,),

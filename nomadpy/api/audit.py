@@ -43,6 +43,10 @@ class Sink(Protocol):
         """Append a line. Raises OSError."""
         ...
 
+    def close(self) -> None:
+        """Release the destination."""
+        ...
+
 
 class Filter(msgspec.Struct, frozen=True):
     """Excludes the events that match all three lists. Endpoints are globs, and `*` in the other lists matches anything."""
@@ -65,7 +69,7 @@ class AuditLog:
 
     def __init__(
         self,
-        sink: Sink,
+        sink: Sink | None,
         filters: tuple[Filter, ...],
         who: Callable[[str], Awaitable[Principal | None]],
         *,
@@ -77,6 +81,7 @@ class AuditLog:
     ) -> None:
         """who: identifies a token's owner, or raises NomadError. address: this agent's API address.
 
+        sink: None records nothing until `reconfigure`.
         enforced: fail a request whose events cannot be written. Otherwise, the loss is only logged.
         all_reads: also record the GET requests that return no secret.
         """
@@ -90,9 +95,17 @@ class AuditLog:
         self._all_reads = all_reads
         self._is_failing = False
 
+    def reconfigure(self, sink: Sink | None, *, enforced: bool, all_reads: bool) -> None:
+        """Replace these arguments of the constructor, and close the previous sink."""
+        previous, self._sink = self._sink, sink
+        self._enforced = enforced
+        self._all_reads = all_reads
+        if previous is not None:
+            previous.close()
+
     def covers(self, request: Request) -> bool:
         """Whether a request may need events."""
-        return (
+        return self._sink is not None and (
             self._all_reads
             or request.method not in ("GET", "HEAD")
             or _SECRET_READS.match(request.path) is not None
@@ -158,6 +171,8 @@ class AuditLog:
 
     def _write(self, event: dict[str, Any], stage: Stage) -> bool:
         """Write an event, and return whether the request may continue."""
+        if self._sink is None:
+            return True  # The log was turned off during the request.
         now = from_ns(self._clock.now_ns())
         payload = {**event, "stage": stage, "timestamp": now}
         record = {"created_at": now, "event_type": "audit", "payload": payload}

@@ -67,8 +67,9 @@ def write_options(
     *,
     body_namespace: str = "",
     body_region: str = "",
+    conditional: bool = False,
 ) -> WriteOptions:
-    """Parse a write's options. The query string overrides the body."""
+    """Parse a write's options. The query string overrides the body. conditional: the route supports `cas`."""
     query = request.query
     region = api.other_region or query.get("region") or body_region
     namespace = query.get("namespace") or body_namespace or DEFAULT_NAMESPACE
@@ -77,7 +78,21 @@ def write_options(
         namespace=namespace,
         token=_token(request),
         request_id=_request_id(request, namespace),
+        cas=cas_of(request) if conditional else None,
     )
+
+
+def cas_of(request: Request) -> int | None:
+    """Return the index for a check-and-set, if there is one. Raises InvalidRequestError."""
+    text = request.query.get("cas")
+    if text is None:
+        return None
+    cas = go_uint(text)
+    if cas is None:
+        raise InvalidRequestError(
+            f'Error parsing cas value: strconv.ParseUint: parsing "{text}": invalid syntax'
+        )
+    return cas
 
 
 def _request_id(request: Request, namespace: str) -> str:

@@ -43,11 +43,12 @@ async def write(
     switches: tuple[str, ...] = (),
     words: tuple[str, ...] = (),
     index_header: bool = True,
+    conditional: bool = False,
 ) -> Reply:
     """Call a write method that needs nothing but a name and flags."""
     call = calls.Write(
         id=name,
-        options=write_options(api, request),
+        options=write_options(api, request, conditional=conditional),
         flags=flags(request, switches=switches, words=words),
     )
     response = await api.caller.call(method, call)
@@ -74,13 +75,21 @@ def writer(
     switches: tuple[str, ...] = (),
     words: tuple[str, ...] = (),
     index_header: bool = True,
+    conditional: bool = False,
 ) -> Handler:
     """Like `reader`, for a write without a body, such as a delete."""
 
     async def handle(api: Api, request: Request) -> Reply:
         name = path_name(request, missing)
         return await write(
-            api, request, method, name, switches=switches, words=words, index_header=index_header
+            api,
+            request,
+            method,
+            name,
+            switches=switches,
+            words=words,
+            index_header=index_header,
+            conditional=conditional,
         )
 
     return handle
@@ -95,11 +104,13 @@ def upserter[Body: msgspec.Struct](
     mismatch: str,
     missing: str = "",
     extensions: Mapping[str, str] | None = None,
+    conditional: bool = False,
 ) -> Handler:
     """Return a handler that creates or replaces the object in the request body.
 
     If the path names an object, the body's field `key` must name the same one, or the error is `mismatch`.
     The call's `keep` names the `extensions` that the body omits; see `body_and_omissions`.
+    conditional: the method supports the `cas` parameter.
     """
 
     async def handle(api: Api, request: Request) -> Reply:
@@ -107,7 +118,7 @@ def upserter[Body: msgspec.Struct](
         body, keep = await body_and_omissions(api, request, body_type, extensions or {})
         if name and getattr(body, key) != name:
             raise InvalidRequestError(mismatch)
-        call = build_call(body, write_options(api, request))
+        call = build_call(body, write_options(api, request, conditional=conditional))
         if keep:
             call = msgspec.structs.replace(call, keep=keep)
         return await write_response(request, await api.caller.call(method, call))

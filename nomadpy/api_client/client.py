@@ -31,6 +31,7 @@ _PIPELINE_TIMEOUT_S = 5.0
 _READ_AHEAD_MAX_AGE_S = 2.0
 _SMALL_BODY_BYTES = 32 << 10
 _READ_ONLY_PUTS = (
+    "/v1/cluster/plan",
     "/v1/search",
     "/v1/validate/",
     "/v1/jobs/parse",

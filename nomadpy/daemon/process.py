@@ -50,9 +50,10 @@ from nomadpy.daemon.gauges.tasks import TaskGauges
 from nomadpy.daemon.leader_contact import track_leader_contact
 from nomadpy.daemon.local_node import LocalNode
 from nomadpy.daemon.local_users import local_users
+from nomadpy.daemon.observability_settings import ObservabilitySettings
 from nomadpy.daemon.port_reports import PortReports
 from nomadpy.daemon.setup.audit import audit_log
-from nomadpy.daemon.setup.observability import span_exporter
+from nomadpy.daemon.setup.observability import span_sender
 from nomadpy.daemon.setup.serf_port import open_serf_port
 from nomadpy.daemon.setup.server_search import ServerSearch
 from nomadpy.daemon.setup.transit_keys import renew_token
@@ -78,6 +79,7 @@ from nomadpy.runtime.event_loop.watchdog import Watchdog
 from nomadpy.runtime.files.data_dir_lock import lock_data_dir
 from nomadpy.runtime.gc_tuning import collect_steadily, without_collections
 from nomadpy.runtime.metrics import Registry
+from nomadpy.tracing.exporter import SpanExporter
 
 if TYPE_CHECKING:
     from nomadpy.daemon.setup.client_setup import ClientParts
@@ -104,7 +106,7 @@ class Node:
         for warning in check_tls(config):
             log.warning(warning)
         host = self._host_network = host_network(config)
-        self._spans = span_exporter(config)
+        self._spans = SpanExporter(span_sender(config, config.tracing))
         self._make_data_dir()
         self._lock = lock_data_dir(Path(config.data_dir))
         load_reading(self._clock, Path(config.data_dir))
@@ -164,6 +166,18 @@ class Node:
         audit = audit_log(
             config, guard.who, address=self._http, clock=self._clock, entropy=self._entropy
         )
+        self._observability = ObservabilitySettings(
+            config,
+            self._clock,
+            audit=audit,
+            spans=self._spans,
+            task_logs=self._task_logs,
+            agent=self.agent,
+        )
+        if self.agent is not None and self.server is None:
+            self.agent.extension_points.on_reply.append(
+                lambda reply: self._observability.on_heartbeat(reply.settings_index)
+            )
         build_app = functools.partial(
             create_app,
             self._api_caller(),
@@ -198,6 +212,7 @@ class Node:
 
     def _build_server(self) -> ServerProcess:
         from nomadpy.daemon.setup.server_setup import build_server
+        from nomadpy.server.workloads.scheduling.tracer import Tracer
 
         process = build_server(
             self.config,
@@ -211,10 +226,8 @@ class Node:
             gate=self._tls.gate,
             machine=self._machine,
         )
-        if self._spans is not None:
-            from nomadpy.server.workloads.scheduling.tracer import Tracer
-
-            process.server.duties.add(Tracer(process.server.core, self._spans.emit))
+        tracer = Tracer(process.server.core, self._spans.emit, lambda: self._spans.is_enabled)
+        process.server.duties.add(tracer)
         return process
 
     def _build_client(self) -> ClientParts:
@@ -367,8 +380,7 @@ class Node:
         metrics.label_callers = not telemetry.disable_rpc_rate_metrics_labels
         metrics.collect_with(self._runtime.collect)
         metrics.collect_with(self._certificate_gauges)
-        if self._spans is not None:
-            metrics.collect_with(self._spans.collect)
+        metrics.collect_with(self._spans.collect)
         metrics.collect_with(
             lambda registry: registry.gauge(
                 "nomad.nomad.agent.http.connections", self.api.connections
@@ -448,8 +460,13 @@ class Node:
                 if self._usage is not None:
                     tasks.create_task(self._usage.run(), name="usage-history")
                 tasks.create_task(self._search.run(), name="server-search")
-                if self._spans is not None:
-                    tasks.create_task(self._spans.run(), name="trace-export")
+                tasks.create_task(self._spans.run(), name="trace-export")
+                follow = (
+                    self._observability.follow_server(self.server.server.services)
+                    if self.server is not None
+                    else self._observability.follow_heartbeats()
+                )
+                tasks.create_task(follow, name="observability-settings")
                 tasks.create_task(
                     save_readings(self._clock, Path(self.config.data_dir)), name="clock-record"
                 )

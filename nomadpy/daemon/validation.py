@@ -37,9 +37,9 @@ def check_startup(config: Config) -> list[str]:
 
 def _build_parts(config: Config) -> None:
     if config.tracing.otlp_endpoint:
-        from nomadpy.daemon.setup.observability import span_exporter
+        from nomadpy.daemon.setup.observability import span_sender
 
-        span_exporter(config)
+        span_sender(config, config.tracing)
     if config.server.enabled:
         from nomadpy.daemon.settings import server_settings
         from nomadpy.daemon.setup.metrics_source_cas import with_authorities

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from nomadpy.fsm.commands import RestartAnnounce
 from nomadpy.fsm.commands.base import Command
+from nomadpy.fsm.conditions import CONDITIONS_FORMAT
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.cluster.alerts import (
     FAULT,
@@ -157,6 +158,8 @@ def set_channel(tx: Transaction, channel: StoredChannel, replaces: Sealed | None
         _check_limit(tx, channel.namespace, count, MAX_CHANNELS, "channels")
     elif (stored.type, stored.hidden_kinds) != (channel.type, channel.hidden_kinds):
         _delete_notices(tx, channel.key)
+    if not replaces and tx.log_format() >= CONDITIONS_FORMAT:
+        channel = replace(channel, modify_index=tx.index)
     tx.put(ALERT_CHANNELS, channel.key, channel)
     retire_rekeyed(tx)
 

@@ -5,6 +5,7 @@ from nomadpy.feature_state import (
     auth_methods,
     backups,
     csi,
+    directories,
     images,
     job_policies,
     recommendations,
@@ -45,6 +46,7 @@ MODULES = (
     warm_runs.STATE,
     backups.STATE,
     releases.STATE,
+    directories.STATE,
 )
 """Hooks run in this order, so reordering the modules can change the effect of a command."""
 

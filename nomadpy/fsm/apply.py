@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from nomadpy.fsm import commands, dedup, formats
+from nomadpy.fsm import commands, conditions, dedup, formats
 from nomadpy.fsm.codec import EntryCodec, unknown_tag
 from nomadpy.fsm.commands import Applied, Command, Entry
 from nomadpy.fsm.restoring import Restoring
@@ -170,6 +170,11 @@ class StateMachine:
         error: NomadError
         self.last_command = type(entry.command)
         command = entry.command
+        if entry.condition and (
+            conflict := conditions.violation(self.store.snapshot(), entry.condition)
+        ):
+            self.store.advance(index)
+            return conflict
         state_handler = _WHOLE_STATE.get(type(command))
         if state_handler is not None:
             return state_handler(self, index, command, entry.now_ns)

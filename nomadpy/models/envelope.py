@@ -40,12 +40,16 @@ class QueryOptions(Shown, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class WriteOptions(Shown, frozen=True, kw_only=True, omit_defaults=True):
-    """Options for a write. `request_id` makes retries idempotent."""
+    """Options for a write. `request_id` makes retries idempotent.
+
+    `cas` is the modify index that the object must have, or 0 if it must not exist. Only routes that support it set it.
+    """
 
     region: str = ""
     namespace: str = DEFAULT_NAMESPACE
     token: str = ""
     request_id: str = ""
+    cas: int | None = None
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -91,13 +91,13 @@ def plain_path(ca_file: str) -> str:
     """Return a path with the plain form of a CA file, for libraries that accept only paths. They report an unreadable file."""
     try:
         with _for_openssl(ca_file) as file:
-            return ca_file if file == ca_file else _kept_copy(_read(file))
+            return ca_file if file == ca_file else kept_copy(_read(file))
     except OSError:
         return ca_file
 
 
 @functools.cache
-def _kept_copy(data: bytes) -> str:
+def kept_copy(data: bytes) -> str:
     """Return the path of an in-memory file that lasts as long as the process."""
     from nomadpy.runtime import libc
 

@@ -88,6 +88,7 @@ Capability = Literal[
     "node_pool:read",
     "node_pool:write",
     "operator:inject-faults",
+    "operator:plan-cluster",
     "operator:keyring-delete",
     "operator:keyring-read",
     "operator:keyring-rotate",

@@ -7,6 +7,7 @@ from nomadpy.server.applications.previews import feature as previews
 from nomadpy.server.applications.releases import feature as releases
 from nomadpy.server.applications.stacks import feature as stacks
 from nomadpy.server.core_server import CoreServer
+from nomadpy.server.directories import feature as directories
 from nomadpy.server.integrations.catalog import feature as catalog
 from nomadpy.server.integrations.frameworks import feature as frameworks
 from nomadpy.server.integrations.kv import feature as kv
@@ -60,3 +61,4 @@ class Server(CoreServer):
         self.backups = backups.register(self)
         faults.register(self)
         self.alerts, self.notifier = alerts.register(self)
+        directories.register(self, self.enforcement, self.notifier)

@@ -56,8 +56,10 @@ class SpanExporter:
     and one plan can place thousands of allocations.
     """
 
-    def __init__(self, send: Send) -> None:
-        self._send = send
+    def __init__(self, send: Send | None) -> None:
+        """send: None leaves tracing off until `send_to`."""
+        self._was_enabled = asyncio.Event()
+        self.send_to(send)
         self._queue: collections.deque[Span] = collections.deque()
         self._wake = threading.Event()
         self._stopping = threading.Event()
@@ -66,6 +68,14 @@ class SpanExporter:
         # Two counters, because different threads write them.
         self._overflowed = 0
         self._failed = 0
+
+    def send_to(self, send: Send | None) -> None:
+        """Replace the destination. None turns tracing off."""
+        self._send = send
+        self.is_enabled = send is not None
+        """Whether spans are worth creating."""
+        if self.is_enabled:
+            self._was_enabled.set()
 
     def emit(self, span: Span) -> None:
         """Queue a span, or drop it if the queue is full."""
@@ -78,11 +88,14 @@ class SpanExporter:
 
     def collect(self, registry: Registry) -> None:
         """Report how many spans were exported and dropped."""
+        if not self._was_enabled.is_set():
+            return
         registry.total("nomad.agent.tracing.spans_exported", self._exported)
         registry.total("nomad.agent.tracing.spans_dropped", self._overflowed + self._failed)
 
     async def run(self) -> None:
         """Export until canceled, then wait briefly for the rest."""
+        await self._was_enabled.wait()
         # A daemon thread, so that a request in progress cannot delay the agent's exit.
         thread = threading.Thread(target=self._export, name="trace-export", daemon=True)
         thread.start()
@@ -115,8 +128,9 @@ class SpanExporter:
             failing = bool(error)
 
     def _try_send(self, batch: list[Span]) -> str:
+        send = self._send
         try:
-            return self._send(batch)
+            return send(batch) if send else "tracing was turned off"
         except Exception as error:  # noqa: BLE001 - the SDK does not document what it raises
             # The message could quote a request header.
             return type(error).__name__

@@ -17,6 +17,7 @@ OMITTED = {
     "It changes the cluster's keys or trust, which follows a runbook and can lock out the browser": "agent/keyring cluster/authority cluster/ca-rotation cluster/revocation cluster/revoke operator/keyring",
     "It is a step of an upgrade, whose state is on the Servers page": "cluster/finalize operator/upgrade-check",
     "It is set once for the whole cluster, with `cluster set` or `network`": "cluster/setting network/configuration network/release",
+    "It compares the cluster with a directory of files, for `cluster plan` and `cluster apply`": "cluster/directory cluster/plan",
     "It is for debugging nomadpy itself": "agent/host agent/pprof agent/scheduler agent/self",
     "Garbage collection and reconciliation run automatically": "client/gc system",
     "Pages get the same facts from usage history, capacity or a job's plan": "operator/utilization validate",

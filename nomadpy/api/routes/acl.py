@@ -36,6 +36,7 @@ _upsert_policy = upserter(
     key="name",
     mismatch="ACL policy name does not match request path",
     missing="Missing Policy Name",
+    conditional=True,
 )
 
 _upsert_token = upserter(
@@ -54,6 +55,7 @@ _upsert_role = upserter(
     key="id",
     mismatch="ACL role ID does not match request path",
     missing="missing ACL role ID",
+    conditional=True,
 )
 
 ROUTES = [
@@ -64,7 +66,7 @@ ROUTES = [
     Route(
         "DELETE",
         "/v1/acl/policy/{name:.*}",
-        writer(acl.DELETE_POLICY, missing="Missing Policy Name"),
+        writer(acl.DELETE_POLICY, missing="Missing Policy Name", conditional=True),
     ),
     Route("PUT POST", "/v1/acl/bootstrap", bootstrap),
     Route("GET", "/v1/acl/tokens", reader(acl.LIST_TOKENS, switches=("global",))),
@@ -91,6 +93,8 @@ ROUTES = [
     Route("GET", "/v1/acl/role/{name:.*}", reader(acl.GET_ROLE, missing="missing ACL role ID")),
     Route("PUT POST", "/v1/acl/role/{name:.*}", _upsert_role),
     Route(
-        "DELETE", "/v1/acl/role/{name:.*}", writer(acl.DELETE_ROLE, missing="missing ACL role ID")
+        "DELETE",
+        "/v1/acl/role/{name:.*}",
+        writer(acl.DELETE_ROLE, missing="missing ACL role ID", conditional=True),
     ),
 ]

@@ -16,6 +16,7 @@ _set_channel = upserter(
     lambda body, options: ChannelWrite(spec=body, options=options),
     key="name",
     mismatch="Channel name does not match request path",
+    conditional=True,
 )
 _set_silence = upserter(
     alerts.SET_SILENCE,
@@ -31,7 +32,7 @@ ROUTES = [
     Route("GET", "/v1/alerts/channels", reader(alerts.CHANNELS)),
     Route("PUT POST", "/v1/alerts/channel/{name}/test", writer(alerts.TEST_CHANNEL)),
     Route("PUT POST", "/v1/alerts/channel/{name}", _set_channel),
-    Route("DELETE", "/v1/alerts/channel/{name}", writer(alerts.DELETE_CHANNEL)),
+    Route("DELETE", "/v1/alerts/channel/{name}", writer(alerts.DELETE_CHANNEL, conditional=True)),
     Route("GET", "/v1/alerts/silences", reader(alerts.SILENCES)),
     Route("PUT POST", "/v1/alerts/silences", _set_silence),
     Route("DELETE", "/v1/alerts/silence/{id}", writer(alerts.DELETE_SILENCE)),

@@ -12,6 +12,7 @@ _enable = upserter(
     lambda body, options: BackupWrite(change=body, options=options),
     key="",
     mismatch="",
+    conditional=True,
 )
 _replace_keys = upserter(
     backups.REPLACE_KEYS,

@@ -11,6 +11,7 @@ _update = upserter(
     lambda body, options: SettingsWrite(change=body, options=options),
     key="",
     mismatch="",
+    conditional=True,
 )
 
 ROUTES = [

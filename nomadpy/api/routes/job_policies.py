@@ -12,11 +12,12 @@ _upsert = upserter(
     lambda body, options: calls.JobPolicyWrite(policy=body, options=options),
     key="name",
     mismatch="the Name in the request body does not match the name in the path",
+    conditional=True,
 )
 
 ROUTES = [
     Route("GET", "/v1/sentinel/policies", reader(job_policies.LIST)),
     Route("GET", "/v1/sentinel/policy/{name}", reader(job_policies.GET)),
     Route("PUT POST", "/v1/sentinel/policy/{name}", _upsert),
-    Route("DELETE", "/v1/sentinel/policy/{name}", writer(job_policies.DELETE)),
+    Route("DELETE", "/v1/sentinel/policy/{name}", writer(job_policies.DELETE, conditional=True)),
 ]

@@ -36,7 +36,7 @@ async def write_rule(api: Api, request: Request) -> Reply:
         rule = msgspec.structs.replace(rule, id=rule_id)
     if rule_id and rule.id != rule_id:
         raise InvalidRequestError("ACL binding rule ID does not match request path")
-    call = login.BindingRuleWrite(rule=rule, options=write_options(api, request))
+    call = login.BindingRuleWrite(rule=rule, options=write_options(api, request, conditional=True))
     return await write_response(request, await api.caller.call(logins.UPSERT_RULE, call))
 
 
@@ -85,6 +85,7 @@ _upsert_method = upserter(
     key="name",
     mismatch="ACL auth-method name does not match request path",
     missing="missing ACL auth-method name",
+    conditional=True,
 )
 
 ROUTES = [
@@ -99,7 +100,7 @@ ROUTES = [
     Route(
         "DELETE",
         "/v1/acl/auth-method/{name:.*}",
-        writer(logins.DELETE_METHOD, missing="missing ACL auth-method name"),
+        writer(logins.DELETE_METHOD, missing="missing ACL auth-method name", conditional=True),
     ),
     Route("GET", "/v1/acl/binding-rules", reader(logins.LIST_RULES)),
     Route("PUT POST", "/v1/acl/binding-rule", write_rule),
@@ -112,7 +113,7 @@ ROUTES = [
     Route(
         "DELETE",
         "/v1/acl/binding-rule/{name:.*}",
-        writer(logins.DELETE_RULE, missing="missing ACL binding rule ID"),
+        writer(logins.DELETE_RULE, missing="missing ACL binding rule ID", conditional=True),
     ),
     Route("PUT POST", "/v1/acl/login", log_in),
     Route("PUT POST", "/v1/acl/oidc/auth-url", begin_oidc),

@@ -19,6 +19,7 @@ _upsert = upserter(
     key="name",
     mismatch="Namespace name does not match request path",
     extensions=_EXTENSIONS,
+    conditional=True,
 )
 
 ROUTES = [
@@ -26,5 +27,5 @@ ROUTES = [
     Route("PUT POST", "/v1/namespace", _upsert),
     Route("GET", "/v1/namespace/{name}", reader(namespaces.GET)),
     Route("PUT POST", "/v1/namespace/{name}", _upsert),
-    Route("DELETE", "/v1/namespace/{name}", writer(namespaces.DELETE)),
+    Route("DELETE", "/v1/namespace/{name}", writer(namespaces.DELETE, conditional=True)),
 ]

@@ -60,6 +60,7 @@ _upsert_pool = upserter(
     lambda body, options: calls.NodePoolWrite(pool=body, options=options),
     key="name",
     mismatch="Node pool name does not match request path",
+    conditional=True,
 )
 
 ROUTES = [
@@ -68,7 +69,7 @@ ROUTES = [
     Route("PUT POST", "/v1/node/pools", _upsert_pool),
     Route("GET", "/v1/node/pool/{name}", reader(node_pools.GET)),
     Route("PUT POST", "/v1/node/pool/{name}", _upsert_pool),
-    Route("DELETE", "/v1/node/pool/{name}", writer(node_pools.DELETE)),
+    Route("DELETE", "/v1/node/pool/{name}", writer(node_pools.DELETE, conditional=True)),
     Route("GET", "/v1/node/pool/{name}/nodes", pool_nodes),
     Route("GET", "/v1/node/pool/{name}/jobs", pool_jobs),
     Route("GET", "/v1/node/pool/{name}/scaling", reader(node_pools.SCALING)),

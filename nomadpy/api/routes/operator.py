@@ -9,9 +9,9 @@ from nomadpy.api.messages import Reply, Request
 from nomadpy.api.request import (
     as_struct,
     body_of,
+    cas_of,
     flags,
     go_bool,
-    go_uint,
     query_options,
     raw_body,
     write_options,
@@ -107,7 +107,7 @@ async def set_autopilot_configuration(api: Api, request: Request) -> Reply:
     call = calls.AutopilotConfigWrite(
         config=as_struct(raw, AutopilotConfiguration),
         options=write_options(api, request),
-        cas=_cas(request),
+        cas=cas_of(request),
     )
     response = await api.caller.call(operator.SET_AUTOPILOT_CONFIGURATION, call)
     return await write_response(request, response)
@@ -141,7 +141,7 @@ async def set_scheduler_configuration(api: Api, request: Request) -> Reply:
     """PUT or POST /v1/operator/scheduler/configuration."""
     config = await body_of(api, request, SchedulerConfiguration)
     call = calls.SchedulerConfigWrite(
-        config=config, options=write_options(api, request), cas=_cas(request)
+        config=config, options=write_options(api, request), cas=cas_of(request)
     )
     response = await api.caller.call(operator.SET_SCHEDULER_CONFIGURATION, call)
     return await write_response(request, response)
@@ -194,18 +194,6 @@ class _SnapshotHead(msgspec.Struct, rename="pascal"):
 
 class _Health(msgspec.Struct):
     healthy: bool = msgspec.field(default=False, name="Healthy")
-
-
-def _cas(request: Request) -> int | None:
-    text = request.query.get("cas")
-    if text is None:
-        return None
-    cas = go_uint(text)
-    if cas is None:
-        raise InvalidRequestError(
-            f'Error parsing cas value: strconv.ParseUint: parsing "{text}": invalid syntax'
-        )
-    return cas
 
 
 _add_snapshot_keys = upserter(

@@ -20,6 +20,7 @@ _upsert = upserter(
     key="name",
     mismatch="Quota name does not match request path",
     extensions=_EXTENSIONS,
+    conditional=True,
 )
 
 ROUTES = [
@@ -29,5 +30,5 @@ ROUTES = [
     Route("GET", "/v1/quota/usage/{name}", reader(quotas.GET_USAGE)),
     Route("GET", "/v1/quota/{name}", reader(quotas.GET)),
     Route("PUT POST", "/v1/quota/{name}", _upsert),
-    Route("DELETE", "/v1/quota/{name}", writer(quotas.DELETE)),
+    Route("DELETE", "/v1/quota/{name}", writer(quotas.DELETE, conditional=True)),
 ]

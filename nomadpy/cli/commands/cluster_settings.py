@@ -17,14 +17,18 @@ _FORCE = Flag("force", "Change the repository or password that existing backups 
 
 @command(
     "cluster set [options] <key>=<value>...",
-    "Change settings on all agents, without restarting them. An agent whose files have an acme or volume_backups block "
+    "Change settings on all agents, without restarting them. An agent whose files have a block for the same subject "
     "keeps using that block. This requires a management token.\n\n"
     "To keep a secret off the command line, use key=@file, or key=- for stdin or a prompt. Secrets are stored encrypted "
     "and cannot be read back. The keys are:\n\n"
     "  acme.accept_terms, acme.email, acme.directory, acme.ca_pem\n"
     "  acme.eab_key_id, acme.eab_hmac_key\n"
+    "  audit.enabled, audit.delivery_guarantee, audit.rotate_max_files\n"
     "  chaos.node_faults\n"
     "  network.dynamic_ports_allow, network.trusted_sources\n"
+    "  task_logs.otlp.endpoint, task_logs.otlp.headers, task_logs.otlp.ca_pem\n"
+    "  task_logs.syslog.address, task_logs.syslog.facility, task_logs.syslog.ca_pem\n"
+    "  tracing.otlp_endpoint, tracing.headers, tracing.ca_pem\n"
     "  volume_backups.repository, volume_backups.password, volume_backups.ca_pem\n"
     "  volume_backups.environment.NAME, for storage credentials",
     flags=(_FORCE, Flag("detach", "Do not wait for clients to apply the change.")),

@@ -71,24 +71,21 @@ def _policy(path: str) -> None:
 
 
 def _namespace(path: str) -> object:
-    from nomadpy.cli.commands import namespace
-    from nomadpy.cli.files import spec_file
+    from nomadpy.local.specs import schemas, spec_file
 
-    return spec_file.read_spec(path, namespace.SCHEMA)
+    return spec_file.read_spec(path, schemas.NAMESPACE)
 
 
 def _node_pool(path: str) -> object:
-    from nomadpy.cli.commands.node import pool as node_pool
-    from nomadpy.cli.files import spec_file
+    from nomadpy.local.specs import schemas, spec_file
 
-    return spec_file.read_spec(path, node_pool.SCHEMA)
+    return spec_file.read_spec(path, schemas.NODE_POOL_FILE)
 
 
 def _quota(path: str) -> object:
-    from nomadpy.cli.commands import quota
-    from nomadpy.cli.files import spec_file
+    from nomadpy.local.specs import schemas, spec_file
 
-    return spec_file.read_spec(path, quota.SCHEMA)
+    return spec_file.read_spec(path, schemas.QUOTA)
 
 
 def _variable(path: str) -> object:

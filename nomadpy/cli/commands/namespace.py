@@ -10,59 +10,11 @@ from nomadpy.cli.core.command import JSON, TEMPLATE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.id_lookup import find_by_name, name_table
 from nomadpy.cli.core.output import pairs, say, say_json, section, warn
-from nomadpy.cli.files.spec_file import Field, Part, Schema, number, read_spec, texts, truth
-from nomadpy.cli.files.spec_file import pairs as map_of_texts
-from nomadpy.cli.files.spec_file import text as text_field
+from nomadpy.local.specs import schemas
+from nomadpy.local.specs.spec_file import read_spec
 
 Row = dict[str, Any]
 
-_PLACES: Schema = {
-    "default": Field("Default", text_field),
-    "allowed": Field("Allowed", texts),
-    "denied": Field("Denied", texts),
-}
-
-
-def _ports(value: Any) -> list[str]:
-    """Read a list of ports and port ranges. A single port can be a number."""
-    if isinstance(value, list) and all(type(port) in (str, int) for port in value):
-        return [str(port) for port in value]
-    raise ValueError('a list of ports and ranges, such as [443, "8000-8999"]')
-
-
-SCHEMA: Schema = {
-    "name": Field("Name", text_field),
-    "description": Field("Description", text_field),
-    "quota": Field("Quota", text_field),
-    "meta": Field("Meta", map_of_texts),
-    "required_extra_claims": Field("RequiredExtraClaims", map_of_texts),
-    "optional_extra_claims": Field("OptionalExtraClaims", map_of_texts),
-    "shared_with": Field("SharedWith", texts),
-    "capabilities": Part(
-        "Capabilities",
-        {
-            "enabled_task_drivers": Field("EnabledTaskDrivers", texts),
-            "disabled_task_drivers": Field("DisabledTaskDrivers", texts),
-            "enabled_network_modes": Field("EnabledNetworkModes", texts),
-            "disabled_network_modes": Field("DisabledNetworkModes", texts),
-        },
-    ),
-    "team": Part(
-        "Team",
-        {"enabled": Field("Enabled", truth), "max_processes": Field("MaxProcesses", number)},
-    ),
-    "node_pool_config": Part("NodePoolConfiguration", _PLACES),
-    "port_config": Part(
-        "PortConfiguration",
-        {"allowed": Field("Allowed", _ports), "denied": Field("Denied", _ports)},
-    ),
-    "host_name_config": Part(
-        "HostNameConfiguration",
-        {"allowed": Field("Allowed", texts), "denied": Field("Denied", texts)},
-    ),
-    "vault": Part("VaultConfiguration", _PLACES),
-    "consul": Part("ConsulConfiguration", _PLACES),
-}
 _RULE_FIELDS = (
     "Capabilities",
     "HostNameConfiguration",
@@ -107,7 +59,7 @@ def apply(call: Call) -> int:
             raise UsageError(
                 "-quota, -description, and -shared-with cannot be used with a specification file. Set them in the file instead."
             )
-        namespace = read_spec(operand, SCHEMA)
+        namespace = read_spec(operand, schemas.NAMESPACE)
     else:
         namespace = _known(call.client, operand) or {"Name": operand}
         for flag, name in (("quota", "Quota"), ("description", "Description")):

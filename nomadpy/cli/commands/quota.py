@@ -8,44 +8,12 @@ from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag
 from nomadpy.cli.core.id_lookup import find_by_name, name_table
 from nomadpy.cli.core.output import pairs, say, say_json, section, table, warn
-from nomadpy.cli.files.spec_file import Field, Part, Schema, mebibytes, number, read_spec, text
+from nomadpy.local.specs import schemas
+from nomadpy.local.specs.spec_file import read_spec
 from nomadpy.local.text_input import write_new
 
 Row = dict[str, Any]
 
-SCHEMA: Schema = {
-    "name": Field("Name", text),
-    "description": Field("Description", text),
-    "limit": Part(
-        "Limits",
-        {
-            "region": Field("Region", text),
-            "variables_limit": Field("VariablesLimit", number),
-            "region_limit": Part(
-                "RegionLimit",
-                {
-                    "cpu": Field("CPU", number),
-                    "cores": Field("Cores", number),
-                    "memory": Field("MemoryMB", number),
-                    "memory_max": Field("MemoryMaxMB", number),
-                    "allocations": Field("Allocations", number),
-                    "external_services": Field("ExternalServices", number),
-                    "host_names": Field("HostNames", number),
-                    "device": Part("Devices", {"count": Field("Count", number)}, "Name", many=True),
-                    "storage": Part(
-                        "Storage",
-                        {
-                            "variables": Field("VariablesMB", mebibytes),
-                            "host_volumes": Field("HostVolumesMB", mebibytes),
-                            "csi_volumes": Field("CSIVolumesMB", mebibytes),
-                        },
-                    ),
-                },
-            ),
-        },
-        many=True,
-    ),
-}
 EXAMPLE = """name        = "default-quota"
 description = "Limit the shared default namespace"
 
@@ -100,7 +68,7 @@ EXAMPLE_JSON: Row = {
 )
 def apply(call: Call) -> int:
     """Create or update a quota."""
-    quota = read_spec(call.operand(), SCHEMA)
+    quota = read_spec(call.operand(), schemas.QUOTA)
     call.client.put("/v1/quota", quota, doing="applying quota specification")
     say(f'Successfully applied quota specification "{quota.get("Name")}"!')
     if names := _zero_limits(quota):

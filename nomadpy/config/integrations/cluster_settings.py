@@ -8,7 +8,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from nomadpy.config.integrations.observability_settings import address_errors
 from nomadpy.config.integrations.restic import VolumeBackupsBlock
+from nomadpy.config.task_logs import FACILITIES
 from nomadpy.models.faults import NODE_FAULTS_SETTING
 from nomadpy.models.network import perimeter
 
@@ -37,6 +39,16 @@ class Setting(NamedTuple):
     is_secret: bool = False
 
 
+_ENDPOINT = Setting(
+    r"https?://[\w.:\[\]-]+(/[\w./~%-]*)?",
+    "an http:// or https:// URL without credentials or a query",
+)
+_HEADER = r"[\w!#$%&'*+.^`|~-]+=[!-+\--~][ -+\--~]*"
+_HEADERS = Setting(
+    f"{_HEADER}(,{_HEADER})*", "NAME=VALUE pairs, separated by commas", is_secret=True
+)
+_CA_CERTIFICATES = Setting(_CERTIFICATES, "PEM certificates only; use KEY=@FILE")
+
 SETTINGS = {
     "acme.accept_terms": Setting("true", "true, to accept the CA's terms of service"),
     "acme.email": Setting(r"[\w.+%'=-]+@[\w.-]+", "an email address"),
@@ -47,11 +59,26 @@ SETTINGS = {
     ),
     "acme.eab_key_id": Setting(),
     "acme.eab_hmac_key": Setting(r"[\w+/-]+=*", "base64 text", is_secret=True),
+    # No setting turns the audit log off, or keeps less of it than the default.
+    "audit.enabled": Setting("true", "true, to record every request"),
+    "audit.delivery_guarantee": Setting("enforced|best-effort", "enforced or best-effort"),
+    "audit.rotate_max_files": Setting(r"[4-9]|[1-9]\d{1,3}", "a number from 4 to 9999"),
     NODE_FAULTS_SETTING: Setting("true|false", "true or false"),
     perimeter.DYNAMIC_PORTS_SETTING: Setting(
         f"all|none|{_NETWORKS}", f"all, none, or {_NETWORKS_EXPECTED}"
     ),
     perimeter.TRUSTED_SETTING: Setting(_NETWORKS, _NETWORKS_EXPECTED),
+    "task_logs.otlp.endpoint": _ENDPOINT,
+    "task_logs.otlp.headers": _HEADERS,
+    "task_logs.otlp.ca_pem": _CA_CERTIFICATES,
+    "task_logs.syslog.address": Setting(
+        r"(tcp|tls|udp)://[\w.:\[\]-]+", "a tcp://, tls:// or udp:// address"
+    ),
+    "task_logs.syslog.facility": Setting("|".join(FACILITIES), f"one of {', '.join(FACILITIES)}"),
+    "task_logs.syslog.ca_pem": _CA_CERTIFICATES,
+    "tracing.otlp_endpoint": _ENDPOINT,
+    "tracing.headers": _HEADERS,
+    "tracing.ca_pem": _CA_CERTIFICATES,
     REPOSITORY: Setting(
         r"(s3:|b2:|azure:|rest:https?://)[!-~]+",
         "an s3:, b2:, azure: or rest: location; other repositories need a volume_backups block in each client's configuration",
@@ -65,6 +92,10 @@ SETTINGS = {
 _REQUIRED = {
     "acme.": ("acme.accept_terms",),
     "acme.eab_": ("acme.eab_key_id", "acme.eab_hmac_key"),
+    "audit.": ("audit.enabled",),
+    "task_logs.otlp.": ("task_logs.otlp.endpoint",),
+    "task_logs.syslog.": ("task_logs.syslog.address",),
+    "tracing.": ("tracing.otlp_endpoint",),
     "volume_backups.": (REPOSITORY, PASSWORD),
 }
 
@@ -91,6 +122,8 @@ def value_errors(values: Mapping[str, str]) -> Iterator[str]:
                 perimeter.parse_networks(value)
             except ValueError:
                 yield f"{name} must be {SETTINGS[name].expected}"
+        else:
+            yield from address_errors(name, value)
 
 
 def missing_errors(names: list[str]) -> Iterator[str]:

@@ -1,6 +1,6 @@
 """Build the audit log from the configuration."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -38,28 +38,21 @@ def audit_log(
     clock: Clock,
     entropy: Entropy,
 ) -> AuditLog | None:
-    """Open the audit log, or return None if it is disabled. who, address: see AuditLog. Raises ConfigError."""
+    """Open the audit log, or return None if the configuration disables it. who, address: see AuditLog. Raises ConfigError."""
     enabled = config.audit.enabled
-    if enabled is False or (enabled is None and config.dev_mode):
+    if enabled is False:
         return None
-    sink = audit_sink(config)
-    path = Path(sink.path)
+    sink, file = audit_sink(config), None
     try:
-        file = RotatingFile(
-            path,
-            clock,
-            max_bytes=sink.rotate_bytes,
-            max_age_ns=sink.rotate_duration,
-            keep=sink.rotate_max_files,
-            mode=int(sink.mode, 8),
-            ignore_umask=True,
-        )
+        if enabled or not config.dev_mode:
+            file = _open(sink, clock)
     except OSError as cause:
-        if not enabled:
-            log.error("failed to open the audit log", file=str(path), error=str(cause))
-            return None
-        location = config.origin("audit.enabled")
-        raise ConfigError(f"{location}cannot open the audit log {path}: {cause}") from cause
+        if enabled:
+            location = config.origin("audit.enabled")
+            raise ConfigError(
+                f"{location}cannot open the audit log {sink.path}: {cause}"
+            ) from cause
+        log.error("failed to open the audit log", file=sink.path, error=str(cause))
     filters = tuple(
         Filter(tuple(rule.endpoints), tuple(rule.stages), tuple(rule.operations))
         for rule in config.audit.filter.values()
@@ -73,4 +66,37 @@ def audit_log(
         clock=clock,
         entropy=entropy,
         all_reads=bool(enabled),
+    )
+
+
+def apply_audit_settings(
+    audit: AuditLog, config: Config, values: Mapping[str, str], clock: Clock
+) -> None:
+    """Apply the cluster's `audit.*` settings, or without any, return to the default. Raises ConfigError.
+
+    Unlike the block, these keep the log's size bounded and its delivery best-effort by default, because they apply to every
+    agent at once, and undoing them needs the API.
+    """
+    default = audit_sink(config)
+    sink = replace(
+        default,
+        delivery_guarantee=values.get("audit.delivery_guarantee", default.delivery_guarantee),
+        rotate_max_files=int(values.get("audit.rotate_max_files", default.rotate_max_files)),
+    )
+    try:
+        file = _open(sink, clock) if values or not config.dev_mode else None
+    except OSError as cause:
+        raise ConfigError(f"it cannot open the audit log {sink.path}: {cause.strerror}") from cause
+    audit.reconfigure(file, enforced=sink.delivery_guarantee == "enforced", all_reads=bool(values))
+
+
+def _open(sink: AuditSink, clock: Clock) -> RotatingFile:
+    return RotatingFile(
+        Path(sink.path),
+        clock,
+        max_bytes=sink.rotate_bytes,
+        max_age_ns=sink.rotate_duration,
+        keep=sink.rotate_max_files,
+        mode=int(sink.mode, 8),
+        ignore_umask=True,
     )

@@ -216,8 +216,8 @@ class ClientParts:
         )
         memory = memory_guard(config, self._clock)
         observers: list[TaskObserver] = [memory, usage]
-        if self._spans is not None:
-            observers.append(TaskSpans(self._spans.emit, self._clock))
+        if (spans := self._spans) is not None:
+            observers.append(TaskSpans(spans.emit, self._clock, lambda: spans.is_enabled))
         self.policy: PolicyEnforcer = PolicyEnforcer(
             networks.membership,
             PolicyKernel(),

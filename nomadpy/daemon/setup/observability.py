@@ -1,4 +1,4 @@
-"""Build the usage recorder and the span exporter from the configuration."""
+"""Build the usage recorder and the span sender from the configuration."""
 
 from pathlib import Path
 
@@ -7,10 +7,11 @@ from nomadpy.agent.usage.recorder import UsageRecorder
 from nomadpy.agent.usage.store import FILE_NAME, UsageStore
 from nomadpy.config.byte_sizes import parse_size
 from nomadpy.config.model import Config
+from nomadpy.config.observability import Tracing
 from nomadpy.rpc.dispatch import Dispatcher
 from nomadpy.rpc.methods import usage
 from nomadpy.runtime.clock import Clock
-from nomadpy.tracing.exporter import SpanExporter, otlp_sender
+from nomadpy.tracing.exporter import Send, otlp_sender
 
 
 def usage_recorder(
@@ -26,9 +27,8 @@ def usage_recorder(
     return recorder
 
 
-def span_exporter(config: Config) -> SpanExporter | None:
-    """Return the exporter, or None if tracing is disabled. Raises ConfigError."""
-    settings = config.tracing
+def span_sender(config: Config, settings: Tracing) -> Send | None:
+    """Return what sends this agent's spans, or None if `settings` disable tracing. Raises ConfigError."""
     if not settings.otlp_endpoint:
         return None
     resource = {
@@ -38,6 +38,4 @@ def span_exporter(config: Config) -> SpanExporter | None:
         "nomad.region": config.region,
         "nomad.datacenter": config.datacenter,
     }
-    return SpanExporter(
-        otlp_sender(settings.otlp_endpoint, settings.headers, settings.ca_file, resource)
-    )
+    return otlp_sender(settings.otlp_endpoint, settings.headers, settings.ca_file, resource)

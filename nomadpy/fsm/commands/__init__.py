@@ -22,17 +22,20 @@ from nomadpy.fsm.commands.runs import *
 from nomadpy.fsm.commands.scheduling import *
 from nomadpy.fsm.commands.trust import *
 from nomadpy.fsm.commands.variables import *
+from nomadpy.fsm.conditions import Condition
 
 
 class Entry[C: Command = Command](msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A log entry. `now_ns` is the Unix time when it was proposed.
 
-    An entry that repeats a nonempty `request_id` returns the first entry's result and changes nothing.
+    An entry that repeats a nonempty `request_id` returns the first entry's result and changes nothing. One whose
+    `condition` does not hold changes nothing either, and returns a ConflictError.
     """
 
     command: C
     request_id: str = ""
     now_ns: int = 0
+    condition: Condition | None = None
 
 
 class Applied(msgspec.Struct, frozen=True, kw_only=True):

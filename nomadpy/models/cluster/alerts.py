@@ -143,6 +143,8 @@ class AlertChannel(Wire, frozen=True, kw_only=True):
     restricted: bool = False
     error: str = ""
     last_delivery_time: int = 0
+    modify_index: int | msgspec.UnsetType = msgspec.UNSET
+    """Deliveries do not change it. Rows from before log format 16 have none."""
 
 
 class StoredChannel(AlertChannel, frozen=True, kw_only=True):

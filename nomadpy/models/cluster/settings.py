@@ -11,6 +11,8 @@ from nomadpy.models.envelope import QueryOptions, WriteOptions
 APPLIED_ATTRIBUTE = "unique.cluster_settings.applied"
 """The index of the settings that a client uses, or LOCAL if its files override them."""
 LOCAL = "local"
+OBSERVABILITY_ATTRIBUTE = "unique.cluster_settings.ignored"
+"""Why a client does not use some of the settings for the audit log, log shipping and tracing."""
 RESTORE_HOLD = "restore.hold"
 """The index of the snapshot whose restore is unfinished. It can be unset, but not set."""
 REHEARSAL = "restore.rehearsal"
@@ -83,6 +85,8 @@ class ClientSettings(Call, frozen=True, kw_only=True, omit_defaults=True):
     earlier_repositories: list[EarlierRepository] = msgspec.field(default_factory=list)
     storage: Storage | None = None
     """The destination from `backup enable`, without its key. It replaces the other settings."""
+    observability: dict[str, str] = msgspec.field(default_factory=dict)
+    """The settings for the audit log, log shipping and tracing. Earlier versions would reject them in `values`."""
 
     def __repr__(self) -> str:
         """Omit the values."""

@@ -16,6 +16,7 @@ from nomadpy.feature_state.alerts import (
     restart_command,
 )
 from nomadpy.fsm.commands import Command, RestartDelete
+from nomadpy.fsm.conditions import modify_index
 from nomadpy.models import calls
 from nomadpy.models.cluster.alerts import (
     FAULT,
@@ -142,9 +143,13 @@ class AlertEndpoints:
                 ):
                     raise InvalidRequestError(error)
         response = await commit(
-            self._core, AlertChannelSet(key=channel.key, channel=channel), request.options
+            self._core,
+            AlertChannelSet(key=channel.key, channel=channel),
+            request.options,
+            (ALERT_CHANNELS.name, *channel.key),
         )
-        return written(_without_url(channel), response.index)
+        stored = self._core.snapshot().rows(ALERT_CHANNELS).get(channel.key)
+        return written(_without_url(stored or channel), response.index)
 
     async def send_test(self, _: CallContext, request: calls.Write) -> Answer:
         """Send a message now, and report whether it was accepted."""
@@ -162,8 +167,9 @@ class AlertEndpoints:
 
     async def delete_channel(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a channel."""
+        key = (namespace_of(request), request.id)
         return await commit(
-            self._core, AlertChannelSet(key=(namespace_of(request), request.id)), request.options
+            self._core, AlertChannelSet(key=key), request.options, (ALERT_CHANNELS.name, *key)
         )
 
     async def set_silence(self, _: CallContext, request: SilenceWrite) -> Answer:
@@ -272,4 +278,5 @@ class AlertEndpoints:
 
 
 def _without_url(channel: StoredChannel) -> AlertChannel:
-    return AlertChannel(**{name: getattr(channel, name) for name in AlertChannel.__struct_fields__})
+    fields = {name: getattr(channel, name) for name in AlertChannel.__struct_fields__}
+    return msgspec.structs.replace(AlertChannel(**fields), modify_index=modify_index(channel))

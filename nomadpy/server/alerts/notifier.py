@@ -158,7 +158,7 @@ class Notifier(Duty):
     async def _attempt(self, channel: StoredChannel, build: Callable[[str], Delivery]) -> str:
         """Send the request that `build` returns for the channel's URL. Returns an error or ""."""
         try:
-            url = self._url(channel)
+            url = self.target(channel)
         except NomadError:
             error = "its URL cannot be decrypted; add the channel again"
         else:
@@ -264,12 +264,13 @@ class Notifier(Duty):
         root = self._core.snapshot().active_root_key()
         if root and root.key_id != channel.sealed.key_id:
             with contextlib.suppress(NomadError):
-                moved = replace(channel, sealed=self.encrypt(channel.key, self._url(channel)))
+                moved = replace(channel, sealed=self.encrypt(channel.key, self.target(channel)))
                 await self._core.propose(
                     AlertChannelSet(key=channel.key, channel=moved, replaces=channel.sealed)
                 )
 
-    def _url(self, channel: StoredChannel) -> str:
+    def target(self, channel: StoredChannel) -> str:
+        """Return a channel's URL, decrypted. That of a runs channel is followed by a space and its secret."""
         row = StoredSetting(name=_secret_name(channel.key), value="", sealed=channel.sealed)
         return self._secrets.value(self._core.snapshot(), row)
 

@@ -10,6 +10,7 @@ from typing import Protocol
 from nomadpy.fsm import formats
 from nomadpy.fsm.codec import EntryCodec, compress, serialize
 from nomadpy.fsm.commands import Applied, Command, Entry, LogFormatSet, PlanResults
+from nomadpy.fsm.conditions import CONDITIONS_FORMAT, Condition
 from nomadpy.models.access.root_key import RootKey
 from nomadpy.raft.config import PeerSpec
 from nomadpy.runtime import logs
@@ -128,7 +129,12 @@ class Core:
         )
 
     async def propose(
-        self, command: Command, *, request_id: str = "", timeout_s: float = PROPOSE_TIMEOUT_S
+        self,
+        command: Command,
+        *,
+        request_id: str = "",
+        condition: Condition | None = None,
+        timeout_s: float = PROPOSE_TIMEOUT_S,
     ) -> Applied:
         """Write one command to the log and return the result of applying it.
 
@@ -139,10 +145,13 @@ class Core:
         """
         if not isinstance(command, LogFormatSet):
             self._require_format(type(command))
+        if condition is not None:
+            formats.require_format("the cas parameter", CONDITIONS_FORMAT, self.log_format())
         entry = Entry(
             request_id=request_id,
             now_ns=self.clock.now_ns(),
             command=command,
+            condition=condition,
         )
         started_s = self._commits.begin()
         try:

@@ -7,10 +7,12 @@ from typing import Any
 import msgspec
 
 from nomadpy.fsm.commands import Command
+from nomadpy.fsm.conditions import Condition
 from nomadpy.jobspec.findings.cluster import BlockCheck
 from nomadpy.models.envelope import Answer, WriteOptions
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.pki.keyring import Keyring
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.extensions import JobPolicy
 from nomadpy.server.kernel.forward import ConnectedNodes, Router
@@ -60,9 +62,19 @@ def evaluation_of(snapshot: Snapshot, proposed: Evaluation | None, index: int) -
     return ids[0] if ids else ""
 
 
-async def commit(core: Core, command: Command, options: WriteOptions) -> Answer:
-    """Propose a command, and build a response that has only its index."""
-    applied = await core.propose(command, request_id=options.request_id)
+async def commit(
+    core: Core, command: Command, options: WriteOptions, subject: tuple[str, ...] = ()
+) -> Answer:
+    """Propose a command, and build a response that has only its index.
+
+    subject: the table and key of the row to which the request's `cas` applies.
+    """
+    condition = None
+    if options.cas is not None:
+        if not subject:
+            raise InvalidRequestError("this request does not support the cas parameter")
+        condition = Condition(table=subject[0], key=subject[1:], index=options.cas)
+    applied = await core.propose(command, request_id=options.request_id, condition=condition)
     return Answer(index=applied.index)
 
 

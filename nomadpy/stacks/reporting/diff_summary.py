@@ -61,7 +61,7 @@ _DURATION = re.compile(
 def summarize(diff: JobDiff, *, is_compose: bool) -> list[str]:
     """Return one line per changed setting. `diff` must already hide its secrets, as a `JobChange`'s does."""
     settings: dict[tuple[str, bool], list[FieldDiff]] = {}
-    for owner, path, field in _changed_fields(diff):
+    for owner, path, field in changed_fields(diff):
         name, has_values = _compose_setting(path) if is_compose else (path, True)
         settings.setdefault((owner + name, has_values), []).append(field)
     lines = [
@@ -83,7 +83,7 @@ def _resizes(diff: JobDiff) -> list[str]:
     return ["resized in place, without a restart"]
 
 
-def _changed_fields(diff: JobDiff) -> Iterator[tuple[str, str, FieldDiff]]:
+def changed_fields(diff: JobDiff) -> Iterator[tuple[str, str, FieldDiff]]:
     """Yield each field with its path, and with its group and task where the job has several."""
     yield from _fields(diff, "", "")
     groups = diff.task_groups or []

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.cli.commands import namespace
 from nomadpy.cli.commands.node import pool as node_pool
-from nomadpy.cli.files.spec_file import read_spec
+from nomadpy.local.specs import schemas
+from nomadpy.local.specs.spec_file import read_spec
 from tests.support.cli.faking import fake_agent, recorded, run
 
 TEAM = recorded("namespaces", "read")
@@ -81,7 +81,7 @@ def test_specification_errors_include_their_position(
     tmp_path: pathlib.Path, text: str, message: str
 ) -> None:
     with pytest.raises(CliError, match=r"spec\.hcl") as caught:
-        read_spec(write_file(tmp_path, text), namespace.SCHEMA)
+        read_spec(write_file(tmp_path, text), schemas.NAMESPACE)
     assert message in str(caught.value)
 
 

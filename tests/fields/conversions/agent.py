@@ -146,7 +146,9 @@ def audit_settings(config):
 
 @converts("agent", CONFIG, "tracing")
 def trace_sender(config):
-    return arguments(observability, "otlp_sender", lambda: observability.span_exporter(config))
+    return arguments(
+        observability, "otlp_sender", lambda: observability.span_sender(config, config.tracing)
+    )
 
 
 @converts("agent", CONFIG, "usage_history", max_size="9MiB")

@@ -11,6 +11,7 @@ from nomadpy.feature_state.auth_methods import ACLAuthMethodUpsert, ACLBindingRu
 from nomadpy.feature_state.backups import BackupRecordsUpdate
 from nomadpy.feature_state.catalog.commands import CatalogRegister
 from nomadpy.feature_state.csi import CSIAttachmentSet, CSIVolumeSet
+from nomadpy.feature_state.directories import DirectorySet
 from nomadpy.feature_state.frameworks.commands import FrameworkRoleUpsert, FrameworkUpsert
 from nomadpy.feature_state.images import ImagePush
 from nomadpy.feature_state.job_policies import JobPolicyUpsert
@@ -183,6 +184,7 @@ def full() -> Snapshot:
         )
     )
     m.run(JobPolicyUpsert(policy=SentinelPolicy(name="all", policy="true")))
+    m.run(next(command for command in COMMANDS if isinstance(command, DirectorySet)))
     _add_run(m)
     release = next(command for command in COMMANDS if isinstance(command, ReleaseWrite))
     migration = next(command for command in COMMANDS if isinstance(command, StackMigrate))

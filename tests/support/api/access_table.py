@@ -476,6 +476,8 @@ ROWS = [
     Row("GET", "/v1/grants", "namespace:read-job"),
     Row("PUT POST", "/v1/grant/none", "management", 400),
     Row("DELETE", "/v1/grant/none", "management", 404),
+    Row("PUT POST", "/v1/cluster/plan", "operator:plan-cluster", body={}),
+    Row("PUT POST", "/v1/cluster/directory/none", "management", body={"Name": "none"}),
     Row("GET", "/v1/cluster/settings", "operator:read"),
     Row("PUT POST", "/v1/cluster/settings", "management", 400, body={}),
     Row("GET", "/v1/cluster/authority", OPEN, 404),

@@ -27,6 +27,7 @@ from nomadpy.feature_state.catalog.commands import (
     CatalogRegister,
 )
 from nomadpy.feature_state.csi import CSIAttachmentSet, CSIVolumeDelete, CSIVolumeSet
+from nomadpy.feature_state.directories import DirectorySet
 from nomadpy.feature_state.frameworks.commands import (
     ExecutorLaunch,
     ExecutorReport,
@@ -100,6 +101,7 @@ from nomadpy.models.autoscaling.recommendation import Recommendation, Usage
 from nomadpy.models.autoscaling.scaling import ScalingEvent
 from nomadpy.models.cluster.alerts import Alert, AlertSilence, Notice, StoredChannel
 from nomadpy.models.cluster.backups import BackupRecord
+from nomadpy.models.cluster.directory import DirectoryRecord
 from nomadpy.models.cluster.joining import JoinToken
 from nomadpy.models.cluster.operator import AutopilotConfiguration, SchedulerConfiguration
 from nomadpy.models.cluster.regions import RegionServer, SharedRows
@@ -923,6 +925,7 @@ COMMANDS: list[c.Command] = [
         )
     ),
     c.RestartDelete(id="0123abcd"),
+    DirectorySet(record=DirectoryRecord(name="acme", created={"namespace/staging": "12"})),
 ]
 
 

@@ -11,33 +11,12 @@ from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.id_lookup import find_by_name, name_table, note_hidden
 from nomadpy.cli.core.output import duration, pairs, say, section, stamp, table
-from nomadpy.cli.files.spec_file import Field, Part, Schema, read_spec, truth
-from nomadpy.cli.files.spec_file import pairs as map_of_texts
-from nomadpy.cli.files.spec_file import text as text_field
+from nomadpy.local.specs import schemas
+from nomadpy.local.specs.spec_file import read_spec
 from nomadpy.local.text_input import write_new
 
 Row = dict[str, Any]
 
-SCHEMA: Schema = {
-    "node_pool": Part(
-        "NodePool",
-        {
-            "description": Field("Description", text_field),
-            "meta": Field("Meta", map_of_texts),
-            "node_identity_ttl": Field("NodeIdentityTTL", text_field),
-            "scheduler_config": Part(
-                "SchedulerConfiguration",
-                {
-                    "scheduler_algorithm": Field("SchedulerAlgorithm", text_field),
-                    "memory_oversubscription_enabled": Field(
-                        "MemoryOversubscriptionEnabled", truth
-                    ),
-                },
-            ),
-        },
-        label="Name",
-    )
-}
 _PAGES = (
     text("filter", "Filter the results with an expression.", "filter"),
     JSON,
@@ -78,7 +57,7 @@ EXAMPLE_JSON: Row = {
 )
 def apply(call: Call) -> int:
     """Create or update a node pool."""
-    spec = read_spec(call.operand(), SCHEMA)
+    spec = read_spec(call.operand(), schemas.NODE_POOL_FILE)
     pool = spec.get("NodePool", spec)
     if not pool.get("Name"):
         raise CliError(

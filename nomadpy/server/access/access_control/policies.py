@@ -92,13 +92,19 @@ class Policies:
         written = [policy.name, policy.description, policy.rules, policy.job_acl]
         policy = msgspec.structs.replace(policy, hash=digest(written))
         return await commit(
-            self._core, commands.ACLPolicyUpsert(policies=[policy]), request.options
+            self._core,
+            commands.ACLPolicyUpsert(policies=[policy]),
+            request.options,
+            ("acl_policies", policy.name),
         )
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a policy. Deleting a missing policy is not an error."""
         return await commit(
-            self._core, commands.ACLPolicyDelete(names=[request.id]), request.options
+            self._core,
+            commands.ACLPolicyDelete(names=[request.id]),
+            request.options,
+            ("acl_policies", request.id),
         )
 
 

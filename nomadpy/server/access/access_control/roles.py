@@ -110,15 +110,19 @@ class Roles:
             hash=digest([role.name, role.description, names]),
             create_index=0 if before is None else before.create_index,
         )
-        applied = await self._core.propose(
-            commands.ACLRoleUpsert(roles=[role]), request_id=request.options.request_id
+        applied = await commit(
+            self._core,
+            commands.ACLRoleUpsert(roles=[role]),
+            request.options,
+            ("acl_roles", role.id),
         )
         # Names are unique, and a retried request already created its role.
         return written(self._core.snapshot().acl_role_by_name(role.name), applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a role. Tokens that reference it lose it."""
-        return await commit(self._core, commands.ACLRoleDelete(ids=[request.id]), request.options)
+        command = commands.ACLRoleDelete(ids=[request.id])
+        return await commit(self._core, command, request.options, ("acl_roles", request.id))
 
 
 def check_role(role: Role) -> list[str]:

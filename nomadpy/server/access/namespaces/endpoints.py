@@ -72,11 +72,7 @@ class Namespaces:
         """Create or replace a namespace."""
         namespace = await self._with_kept_fields(request)
         stored = self._core.snapshot().namespace(namespace.name)
-        problems = errors_of(namespace) + _unenforced(namespace, stored)
-        if problems:
-            raise ValidationError(
-                f'Invalid namespace "{namespace.name}": {format_errors(problems)}'
-            )
+        check_namespace(namespace, stored)
         if not namespace.shared_with:
             namespace = msgspec.structs.replace(namespace, shared_with=None)
         namespace = msgspec.structs.replace(namespace, team=await self._team(namespace))
@@ -87,6 +83,7 @@ class Namespaces:
                 namespaces=[msgspec.structs.replace(namespace, hash=_hash(namespace))]
             ),
             request.options,
+            ("namespaces", namespace.name),
         )
 
     async def _with_kept_fields(self, request: calls.NamespaceWrite) -> Namespace:
@@ -123,7 +120,14 @@ class Namespaces:
             self._core,
             commands.NamespaceDelete(names=[request.id], region=self._core.settings.region),
             request.options,
+            ("namespaces", request.id),
         )
+
+
+def check_namespace(namespace: Namespace, stored: Namespace | None) -> None:
+    """Raise ValidationError unless the namespace can replace the stored one."""
+    if problems := errors_of(namespace) + _unenforced(namespace, stored):
+        raise ValidationError(f'Invalid namespace "{namespace.name}": {format_errors(problems)}')
 
 
 def _unenforced(namespace: Namespace, stored: Namespace | None) -> list[str]:

@@ -28,6 +28,7 @@ from nomadpy.server.kernel.endpoint_base import Services, commit
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found
 from nomadpy.server.kernel.reads.response_cache import encode
+from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.state.engine.ordered import Span
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.tables.host_name_quota import names_in_use
@@ -136,19 +137,20 @@ class Quotas:
             await self._queries.consistent()
             if stored := self._core.snapshot().quota(quota.name):
                 quota = _with_kept_limits(quota, stored, request.keep)
-        settings = self._core.settings
-        problems = errors_of(quota, settings.region, settings.federated_regions)
-        if problems:
-            raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(problems)}')
-        return await commit(
-            self._core,
-            commands.QuotaUpsert(quotas=[for_region(completed(quota), settings.region)]),
-            request.options,
-        )
+        command = commands.QuotaUpsert(quotas=[checked_quota(quota, self._core.settings)])
+        return await commit(self._core, command, request.options, ("quotas", quota.name))
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a quota that no namespace uses."""
-        return await commit(self._core, commands.QuotaDelete(names=[request.id]), request.options)
+        command = commands.QuotaDelete(names=[request.id])
+        return await commit(self._core, command, request.options, ("quotas", request.id))
+
+
+def checked_quota(quota: QuotaSpec, settings: ServerSettings) -> QuotaSpec:
+    """Return a quota as this region stores it. Raises ValidationError."""
+    if problems := errors_of(quota, settings.region, settings.federated_regions):
+        raise ValidationError(f'Invalid quota "{quota.name}": {format_errors(problems)}')
+    return for_region(completed(quota), settings.region)
 
 
 def errors_of(quota: QuotaSpec, region: str, others: tuple[str, ...] = ()) -> list[str]:

@@ -33,7 +33,7 @@ from nomadpy.server.applications.backups.secrets import (
     withholds_key,
 )
 from nomadpy.server.cluster.cluster_settings.store import SettingsStore
-from nomadpy.server.kernel.endpoint_base import Services, written
+from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.storage.backup_policy import (
     cluster_id,
     needs_storage_key,
@@ -41,6 +41,7 @@ from nomadpy.server.storage.backup_policy import (
     schedule_errors,
 )
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.schema import CLUSTER_SETTINGS
 from nomadpy.state.tables.restore_mode import is_rehearsal
 from nomadpy.state.tables.trust import is_revoked
 
@@ -60,7 +61,7 @@ class Enabling:
     async def enable(self, request: BackupWrite) -> Answer:
         """Store the policy, and request backups and tests. Only rotation.py changes the encryption keys."""
         change, state = request.change, self._core.snapshot()
-        _validate(change)
+        check_change(change)
         previous = load_secrets(self._store, state) if policy_of(state).url else None
         if (storage := change.storage or (previous.storage if previous else None)) is None:
             raise InvalidRequestError(NOT_ENABLED)
@@ -93,7 +94,7 @@ class Enabling:
             else new_secrets(storage, change.keys, self._core.entropy)
         )
         command = self._command(state, change, previous, secrets)
-        applied = await self._core.propose(command, request_id=request.options.request_id)
+        applied = await commit(self._core, command, request.options, (CLUSTER_SETTINGS.name,))
         return written(report, applied.index)
 
     async def _in_thread[T](self, work: Callable[[], T], storage: Storage) -> T:
@@ -192,7 +193,8 @@ def _place(storage: Storage) -> tuple[str, str]:
     return storage.url, storage.endpoint
 
 
-def _validate(change: BackupChange) -> None:
+def check_change(change: BackupChange) -> None:
+    """Raise InvalidRequestError for an invalid field."""
     errors = list(schedule_errors(change.schedule)) if change.schedule else []
     errors += layout.storage_errors(change.storage) if change.storage else ()
     errors += key_errors(change.keys) if change.keys else ()

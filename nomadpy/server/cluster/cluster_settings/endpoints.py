@@ -5,11 +5,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from cryptography import x509
 
 from nomadpy.config.integrations import cluster_settings as rules
+from nomadpy.config.integrations.observability_settings import OBSERVABILITY_FORMAT, PREFIXES
 from nomadpy.fsm.commands import ClusterSettingsWrite
+from nomadpy.fsm.formats import require_format
 from nomadpy.models import calls
 from nomadpy.models.cluster.settings import (
     APPLIED_ATTRIBUTE,
     LOCAL,
+    OBSERVABILITY_ATTRIBUTE,
     RESTORE_HOLD,
     ClientSettings,
     ClientSettingsRequest,
@@ -74,11 +77,13 @@ class SettingsEndpoints:
         kept = [name for name in stored if name not in deleted]
         if error := next(_errors(change, kept), ""):
             raise InvalidRequestError(error)
+        for name in (name for name in change.set if name.startswith(PREFIXES)):
+            require_format(name, OBSERVABILITY_FORMAT, self._core.log_format())
         if not change.force:
             self._protect_backups(snapshot, dict.fromkeys(deleted, "") | change.set)
         rows = [self._store.row(name, value) for name, value in change.set.items()]
         command = ClusterSettingsWrite(rows=rows, deleted=deleted, cas=settings_index(snapshot))
-        return await commit(self._core, command, request.options)
+        return await commit(self._core, command, request.options, (CLUSTER_SETTINGS.name,))
 
     async def for_client(self, _: CallContext, request: ClientSettingsRequest) -> ClientSettings:
         """Return the settings that clients apply."""
@@ -91,6 +96,7 @@ class SettingsEndpoints:
                 index=settings_index(snapshot),
                 values=self._store.section(snapshot, "volume_backups."),
                 is_rehearsal=restore_mode.are_backups_read_only(snapshot),
+                observability=self._store.observability(snapshot),
             )
             for complete in self._core.extensions.client_settings:
                 settings = complete(snapshot, settings)
@@ -124,6 +130,13 @@ class SettingsEndpoints:
                 for member in self._members.all()
                 if member.hello.has_acme_block
             ]
+        if any(name.startswith(PREFIXES) for name in settings):
+            warnings += [
+                f"Client {node.name} ignores some settings: {reasons}"
+                for node in values(snapshot.rows(NODES))
+                if (reasons := (node.attributes or {}).get(OBSERVABILITY_ATTRIBUTE))
+                and node.status != "down"
+            ]
         for node in values(snapshot.rows(NODES)) if rules.REPOSITORY in settings else ():
             attributes = node.attributes or {}
             if node.status == "down":
@@ -153,10 +166,15 @@ def _errors(change: ClusterSettingsChange, kept: list[str]) -> Iterator[str]:
     for prefix in change.unset:
         if prefix != RESTORE_HOLD and not any(_is_under(name, prefix) for name in rules.SETTINGS):
             yield rules.unknown_setting(prefix)
-    yield from rules.value_errors(change.set)
+    yield from setting_errors(change.set)
     yield from rules.missing_errors([*change.set, *kept])
-    for name in sorted(change.set.keys() & {"acme.ca_pem", rules.CA_PEM}):
+
+
+def setting_errors(settings: dict[str, str]) -> Iterator[str]:
+    """Yield an error for each unknown name or invalid value."""
+    yield from rules.value_errors(settings)
+    for name in sorted(name for name in settings if name.endswith(".ca_pem")):
         try:
-            x509.load_pem_x509_certificates(plain_pem(change.set[name].encode()))
+            x509.load_pem_x509_certificates(plain_pem(settings[name].encode()))
         except ValueError, x509.InvalidVersion:
             yield f"{name} contains an invalid certificate"

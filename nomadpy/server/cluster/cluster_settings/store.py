@@ -6,11 +6,12 @@ import msgspec
 
 from nomadpy.config.integrations.acme import LETS_ENCRYPT, AcmeBlock
 from nomadpy.config.integrations.cluster_settings import SETTINGS, displayed
+from nomadpy.config.integrations.observability_settings import AUDIT, PREFIXES
 from nomadpy.fsm.commands import ClusterSettingsWrite
 from nomadpy.models.access.variable import Sealed
 from nomadpy.models.cluster.settings import StoredSetting
 from nomadpy.pki.keyring import Keyring
-from nomadpy.pki.pem import _kept_copy, plain_pem
+from nomadpy.pki.pem import kept_copy, plain_pem
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import CorruptionError, NoLeaderError, NomadError
 from nomadpy.server.kernel.core import Core
@@ -21,6 +22,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import CLUSTER_SETTINGS, ROOT_KEYS
 from nomadpy.state.tables.cluster_settings import settings_index
+from nomadpy.state.tables.restore_mode import is_rehearsal
 
 log = logs.get(__name__)
 
@@ -65,6 +67,15 @@ class SettingsStore:
         rows = values(snapshot.rows(CLUSTER_SETTINGS))
         return {row.name: self.value(snapshot, row) for row in rows if row.name.startswith(prefix)}
 
+    def observability(self, snapshot: Snapshot) -> dict[str, str]:
+        """Return the settings for the audit log, log shipping and tracing. A rehearsal sends nothing to production's receivers."""
+        prefixes = (AUDIT,) if is_rehearsal(snapshot) else PREFIXES
+        return {
+            name: value
+            for prefix in prefixes
+            for name, value in self.section(snapshot, prefix).items()
+        }
+
     def acme_directory(self, snapshot: Snapshot) -> str:
         """Return the ACME directory in effect, or "" if ACME is off. Decrypts nothing."""
         if local := self._core.settings.acme:
@@ -85,7 +96,7 @@ class SettingsStore:
             directory=self.acme_directory(snapshot),
             accept_terms="acme.accept_terms" in stored,
             email=stored.get("acme.email", ""),
-            ca_file=ca_pem and _kept_copy(plain_pem(ca_pem.encode())),
+            ca_file=ca_pem and kept_copy(plain_pem(ca_pem.encode())),
             eab_key_id=stored.get("acme.eab_key_id", ""),
             eab_hmac_key=stored.get("acme.eab_hmac_key", ""),
         )

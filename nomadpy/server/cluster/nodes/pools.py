@@ -18,7 +18,7 @@ from nomadpy.models.nodes.node import Node, NodePool
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import node_pools
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError, NotFoundError
-from nomadpy.server.kernel.endpoint_base import Services, done
+from nomadpy.server.kernel.endpoint_base import Services, commit, done
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.kernel.reads.response_cache import encode
@@ -135,29 +135,12 @@ class Pools:
 
     async def upsert(self, _: CallContext, request: calls.NodePoolWrite) -> Answer:
         """Create or change a pool."""
-        pool = request.pool
-        problems: list[str] = []
-        if not _NAME.fullmatch(pool.name):
-            problems.append(f'invalid name "{pool.name}", must match regex {_NAME.pattern}')
-        if len(pool.description) > 256:
-            problems.append("description longer than 256")
-        scheduler_config = pool.scheduler_configuration
-        if scheduler_config is not None and scheduler_config.scheduler_algorithm not in (
-            "",
-            *SCHEDULER_ALGORITHMS,
-        ):
-            problems.append(f'invalid scheduler algorithm "{scheduler_config.scheduler_algorithm}"')
-        if problems:
-            raise InvalidRequestError(f'invalid node pool "{pool.name}": {format_errors(problems)}')
-        if pool.name in ("all", "default"):
-            raise InvalidRequestError(f'modifying node pool "{pool.name}" is not allowed')
-        pool = msgspec.structs.replace(
-            pool,
-            hash=pool_hash(pool),
-            node_identity_ttl=pool.node_identity_ttl or NODE_IDENTITY_TTL_NS,
-        )
-        await self._core.propose(
-            commands.NodePoolUpsert(pools=[pool]), request_id=request.options.request_id
+        pool = checked_pool(request.pool)
+        await commit(
+            self._core,
+            commands.NodePoolUpsert(pools=[pool]),
+            request.options,
+            ("node_pools", pool.name),
         )
         return done()
 
@@ -165,10 +148,37 @@ class Pools:
         """Remove a pool that nothing uses."""
         if self._core.snapshot().node_pool(request.id) is None:
             raise NotFoundError("node pool not found")
-        await self._core.propose(
-            commands.NodePoolDelete(names=[request.id]), request_id=request.options.request_id
+        await commit(
+            self._core,
+            commands.NodePoolDelete(names=[request.id]),
+            request.options,
+            ("node_pools", request.id),
         )
         return done()
+
+
+def checked_pool(pool: NodePool) -> NodePool:
+    """Return a pool as it is stored. Raises InvalidRequestError."""
+    problems: list[str] = []
+    if not _NAME.fullmatch(pool.name):
+        problems.append(f'invalid name "{pool.name}", must match regex {_NAME.pattern}')
+    if len(pool.description) > 256:
+        problems.append("description longer than 256")
+    scheduler_config = pool.scheduler_configuration
+    if scheduler_config is not None and scheduler_config.scheduler_algorithm not in (
+        "",
+        *SCHEDULER_ALGORITHMS,
+    ):
+        problems.append(f'invalid scheduler algorithm "{scheduler_config.scheduler_algorithm}"')
+    if problems:
+        raise InvalidRequestError(f'invalid node pool "{pool.name}": {format_errors(problems)}')
+    if pool.name in ("all", "default"):
+        raise InvalidRequestError(f'modifying node pool "{pool.name}" is not allowed')
+    return msgspec.structs.replace(
+        pool,
+        hash=pool_hash(pool),
+        node_identity_ttl=pool.node_identity_ttl or NODE_IDENTITY_TTL_NS,
+    )
 
 
 def check_implicit_pool(name: str, settings: ServerSettings) -> None:

@@ -67,18 +67,23 @@ class JobPolicies:
 
     async def upsert(self, _: CallContext, request: calls.JobPolicyWrite) -> Answer:
         """Create or replace a policy. Existing jobs are not rechecked."""
-        # Nomad's CLI sends the file verbatim.
-        source = request.policy.policy.removeprefix("\ufeff")
-        policy = msgspec.structs.replace(request.policy, policy=source)
-        _check(policy)
-        await self._enforcement.check_source(policy)
+        policy = await checked_job_policy(request.policy, self._enforcement)
         command = JobPolicyUpsert(policy=policy)
-        return await commit(self._core, command, request.options)
+        return await commit(self._core, command, request.options, ("job_policies", policy.name))
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Remove a policy."""
         command = JobPolicyDelete(name=request.id)
-        return await commit(self._core, command, request.options)
+        return await commit(self._core, command, request.options, ("job_policies", request.id))
+
+
+async def checked_job_policy(policy: SentinelPolicy, enforcement: Enforcement) -> SentinelPolicy:
+    """Return a policy as it is stored. Raises InvalidRequestError."""
+    # Nomad's CLI sends the file verbatim.
+    policy = msgspec.structs.replace(policy, policy=policy.policy.removeprefix("\ufeff"))
+    _check(policy)
+    await enforcement.check_source(policy)
+    return policy
 
 
 def _stub(policy: SentinelPolicy) -> bytes:

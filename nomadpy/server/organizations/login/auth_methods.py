@@ -36,6 +36,7 @@ from nomadpy.server.access.access_control.guards import digest, registration
 from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.kernel.reads.listing import Listing
 from nomadpy.server.kernel.reads.response_cache import encode
+from nomadpy.server.kernel.settings import ServerSettings
 from nomadpy.server.organizations.login.method_rules import (
     merged_method,
     method_errors,
@@ -90,14 +91,7 @@ class AuthMethods:
         method = merged_method(
             request.method, acl_auth_method(core.snapshot(), request.method.name)
         )
-        settings = core.settings
-        min_ttl_ns, max_ttl_ns = (
-            int(s * 1e9) for s in (settings.token_min_ttl_s, settings.token_max_ttl_s)
-        )
-        problems = method_errors(method, min_ttl_ns, max_ttl_ns)
-        if problems:
-            raise InvalidRequestError(f"auth method 0 invalid: {format_errors(problems)}")
-        method = with_defaults(method)
+        method = checked_method(method, core.settings)
         redacted = sanitized(method)
         written_by_user = [
             getattr(redacted, name)
@@ -105,15 +99,23 @@ class AuthMethods:
             if not name.endswith(("_time", "_index", "hash"))
         ]
         method = msgspec.structs.replace(method, hash=digest(written_by_user))
-        applied = await core.propose(
-            ACLAuthMethodUpsert(methods=[method]), request_id=request.options.request_id
+        applied = await commit(
+            core,
+            ACLAuthMethodUpsert(methods=[method]),
+            request.options,
+            ("acl_auth_methods", method.name),
         )
         stored = acl_auth_method(core.snapshot(), method.name)
         return written(None if stored is None else shown_method(stored), applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an auth method. Tokens that it issued remain valid until they expire."""
-        return await commit(self._core, ACLAuthMethodDelete(names=[request.id]), request.options)
+        return await commit(
+            self._core,
+            ACLAuthMethodDelete(names=[request.id]),
+            request.options,
+            ("acl_auth_methods", request.id),
+        )
 
 
 class BindingRules:
@@ -181,8 +183,11 @@ class BindingRules:
             create_index=0 if before is None else before.create_index,
         )
         rule = msgspec.structs.replace(rule, hash=rule_hash(rule))
-        applied = await core.propose(
-            ACLBindingRuleUpsert(rules=[rule]), request_id=request.options.request_id
+        applied = await commit(
+            core,
+            ACLBindingRuleUpsert(rules=[rule]),
+            request.options,
+            ("acl_binding_rules", rule.id),
         )
         snapshot = core.snapshot()
         stored = acl_binding_rule(snapshot, rule.id) or next(
@@ -198,7 +203,21 @@ class BindingRules:
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a binding rule. Tokens issued through it remain valid until they expire."""
-        return await commit(self._core, ACLBindingRuleDelete(ids=[request.id]), request.options)
+        return await commit(
+            self._core,
+            ACLBindingRuleDelete(ids=[request.id]),
+            request.options,
+            ("acl_binding_rules", request.id),
+        )
+
+
+def checked_method(method: AuthMethod, settings: ServerSettings) -> AuthMethod:
+    """Return an auth method with its defaults. Raises InvalidRequestError."""
+    min_ttl_ns = int(settings.token_min_ttl_s * 1e9)
+    max_ttl_ns = int(settings.token_max_ttl_s * 1e9)
+    if problems := method_errors(method, min_ttl_ns, max_ttl_ns):
+        raise InvalidRequestError(f"auth method 0 invalid: {format_errors(problems)}")
+    return with_defaults(method)
 
 
 def method_stub(method: AuthMethod) -> AuthMethodStub:

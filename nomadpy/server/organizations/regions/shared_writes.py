@@ -18,6 +18,7 @@ from nomadpy.rpc.dispatch import CallContext, Handler
 from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import acl, job_policies, logins, namespaces, node_pools, quotas
 from nomadpy.rpc.region_caller import RegionCaller
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.organizations.regions.replication import Replication
 from nomadpy.state.engine.snapshot import Snapshot
@@ -104,6 +105,11 @@ class SharedWrites:
     ) -> Answer:
         if _WRITES[method](self._core.snapshot(), request):
             return await local_handler(context, request)
+        if request.options.cas is not None:  # type: ignore[attr-defined]
+            raise InvalidRequestError(
+                "indexes differ between regions, so a request with cas must go to the authoritative region, "
+                f'"{self._core.settings.replicates_from}"'
+            )
         response = await self._source.call(method, request)
         if not response.index:
             return response

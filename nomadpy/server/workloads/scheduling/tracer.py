@@ -1,11 +1,13 @@
 """The leader duty that emits the servers' spans. Followers apply the same entries, but emit nothing."""
 
+from collections.abc import Callable
+
 from nomadpy.runtime import logs
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
-from nomadpy.server.workloads.scheduling.spans import spans_of
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.tracing.spans import Emit
+lazy from nomadpy.server.workloads.scheduling.spans import spans_of
 
 log = logs.get(__name__)
 
@@ -15,12 +17,17 @@ class Tracer(Duty):
 
     name = "tracer"
 
-    def __init__(self, core: Core, emit: Emit) -> None:
+    def __init__(
+        self, core: Core, emit: Emit, is_enabled: Callable[[], bool] = lambda: True
+    ) -> None:
         self._core = core
         self._emit = emit
+        self._is_enabled = is_enabled
 
     def changed(self, changes: ChangeSet) -> None:
         """See Duty."""
+        if not self._is_enabled():
+            return
         try:
             for span in spans_of(changes, self._core.snapshot(), self._core.clock.now_ns()):
                 self._emit(span)

@@ -26,6 +26,7 @@ from nomadpy.feature_state.catalog.commands import (
     CatalogRegister,
 )
 from nomadpy.feature_state.csi import CSIAttachmentSet, CSIVolumeDelete, CSIVolumeSet
+from nomadpy.feature_state.directories import DirectorySet
 from nomadpy.feature_state.frameworks.commands import (
     ExecutorLaunch,
     ExecutorReport,
@@ -333,6 +334,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(c.CARotationStep), ""),
     (sample_command(JobPolicyUpsert), ""),
     (sample_command(JobPolicyDelete), ""),
+    (sample_command(DirectorySet), ""),
     (sample_command(RegionServersSet), ""),
     (sample_command(Replicate), "ACLPolicyUpserted: ACLPolicy/copied"),
     (sample_command(RecommendationUpsert), ""),

@@ -4,11 +4,13 @@ HCL errors include their position. A file that starts with a brace is JSON. The 
 one produces a warning. Otherwise, a misspelled limit would silently mean no limit.
 """
 
+import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.config.byte_sizes import parse_size
+from nomadpy.hcl.durations import format_duration
 from nomadpy.local.text_input import read_file, read_json, with_numbers
 from nomadpy.runtime.printable import one_line
 
@@ -26,6 +28,10 @@ class Field(NamedTuple):
 
     wire: str
     read: Callable[[Any], Any]
+    show: Callable[[Any], Any] | None = None
+    """Converts the API's value to what a file would have, if those differ."""
+    keeps_empty: bool = False
+    """Whether 0, false or an empty list has another meaning than no value."""
 
 
 class Part(NamedTuple):
@@ -50,7 +56,7 @@ def read_spec(path: str, schema: Schema) -> Spec:
 
     try:
         document = read(text, name=name)
-        return _body(document.body, schema, document)
+        return read_body(document.body, schema, document)
     except HclError as error:
         raise CliError(error.message) from error
 
@@ -104,6 +110,35 @@ def mebibytes(value: Any) -> int:
     return number(value)
 
 
+def shown_duration(value: int | str) -> str:
+    """Format the API's nanoseconds as a file would, as in 1h30m."""
+    text_ = value if isinstance(value, str) else format_duration(value)
+    return re.sub(r"(?<=h)0m$", "", re.sub(r"(?<=m)0s$", "", text_))
+
+
+def as_written(spec: Spec, schema: Schema) -> Spec:
+    """Return an object from the API with a file's names and values, and without what is empty or not in the schema.
+
+    A block's label is under the key "".
+    """
+    written: Spec = {}
+    for name, known in schema.items():
+        value = spec.get(known.wire)
+        if isinstance(known, Field):
+            if value or (known.keeps_empty and value is not None):
+                written[name] = known.show(value) if known.show else value
+        elif known.many and value:
+            written[name] = [_written_block(block, known) for block in value]
+        elif value and (block := _written_block(value, known)):
+            written[name] = block
+    return written
+
+
+def _written_block(block: Spec, part: Part) -> Spec:
+    label = {"": block[part.label]} if part.label else {}
+    return label | as_written(block, part.fields)
+
+
 def _json_spec(raw: Spec, schema: Schema, name: str) -> Spec:
     first, *others = schema.values()
     # When the HCL form is a single block, as for a node pool, the JSON form is that block's content.
@@ -140,7 +175,8 @@ def _written(value: str | float) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
+def read_body(braces: Braces, schema: Schema, document: Document) -> Spec:
+    """Read the contents of a file or a block. Raises HclError."""
     from nomadpy.hcl.config_parser import Part as Braces
     from nomadpy.hcl.suggest import did_you_mean
 
@@ -161,7 +197,7 @@ def _body(braces: Braces, schema: Schema, document: Document) -> Spec:
             continue
         if not (isinstance(entry.value, Braces) and entry.value.is_block):
             raise document.error(entry, f"{entry.name} must be a block: {entry.name} {{ ... }}")
-        block = _with_label(entry, known, _body(entry.value, known.fields, document), document)
+        block = _with_label(entry, known, read_body(entry.value, known.fields, document), document)
         if repeats:
             spec.setdefault(known.wire, []).append(block)
         else:

@@ -1,0 +1,1 @@
+"""Specification files of cluster objects."""

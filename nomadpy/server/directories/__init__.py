@@ -1,0 +1,1 @@
+"""Compare the objects that a directory declares with those of the cluster."""
