@@ -73,6 +73,10 @@ node { policy = "read" }
 plugin { policy = "read" }
 """,
 }
+ROLE_POLICIES["cluster-planner"] = (
+    ROLE_POLICIES["planner"].replace("NAME", '"*"')
+    + 'operator { capabilities = ["plan-cluster"] }\n'
+)
 
 
 def ensure_policy(client: Client, role: str, namespace: str) -> str:

@@ -6,7 +6,7 @@ collide with others.
 """
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
@@ -19,6 +19,8 @@ from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.nodes.compose_project import ComposeData
 from nomadpy.models.nodes.volume_contents import VolumeDigest
 
+DATABASE_KEY = "nomadpy_sql_database"
+"""The task meta key with a `DeclaredDatabase.label`."""
 INCOMPLETE = "incomplete"
 """The origin of a volume whose seeding has not finished. Such a volume is never mounted."""
 FROM_DOCKER = "docker"
@@ -152,6 +154,20 @@ class PrivateValues:
     oversized: set[str] = field(default_factory=set)
 
 
+class DeclaredDatabase(NamedTuple):
+    """A project's `x-nomadpy-postgres`. The `tasks` get the URL of the SQL database `sql_name` as the variable `item`."""
+
+    name: str
+    sql_name: str
+    item: str
+    tasks: frozenset[str]
+
+    @property
+    def label(self) -> str:
+        """Where the URL leads."""
+        return f"{self.name}/{self.sql_name}"
+
+
 @dataclass
 class StackStorage:
     """The storage inputs and results of one conversion."""
@@ -176,6 +192,10 @@ class StackStorage:
     docker_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Docker Compose's volumes, one per instance, by name or by `SERVICE:PATH`."""
     copy_docker_volumes: bool = False
+    can_build: bool = False
+    """Whether the deployment may use this machine's Docker."""
+    pending_items: Mapping[str, Collection[str]] = field(default_factory=dict)
+    """The items that will be stored before the deployment, by their variable's path."""
 
     chosen: dict[str, str] = field(default_factory=dict)
     """The generation that each volume gets."""
@@ -204,6 +224,7 @@ class StackStorage:
     definitions: list[str] = field(default_factory=list)
     """A digest of the mounts in each file, before variables are substituted."""
     private_values: PrivateValues | None = None
+    database: DeclaredDatabase | None = None
     project: ProjectIdentity | None = None
     checkouts: dict[str, Checkout] = field(default_factory=dict, repr=False)
     """By task."""

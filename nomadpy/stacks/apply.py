@@ -30,7 +30,7 @@ from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.stacks.variables import inputs_path
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
-from nomadpy.stacks.jobs import listed_jobs, stack_name
+from nomadpy.stacks.jobs import listed_jobs, stack_name, task_names
 from nomadpy.stacks.release_files import release_variables
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
 from nomadpy.stacks.requests import Row, create_namespace, host_volumes, job_versions, tasks_of
@@ -259,14 +259,15 @@ def check_secrets(client: Client, stack: Stack) -> None:
     """Raise CliError if the files refer to secrets that they do not define, and that the cluster lacks."""
     commands = []
     for variable in (variable for variable in stack.variables if variable.supplied):
-        stored = secret_items(client, variable.supplied_path, variable.namespace)
-        if not variable.supplied <= set(stored):
+        stored = set(secret_items(client, variable.supplied_path, variable.namespace))
+        stored |= _provided_later(stack, variable)
+        if not variable.supplied <= stored:
             if (
                 find(client, f"/v1/namespace/{escaped(variable.namespace)}", variable.namespace)
                 is None
             ):
                 commands.append(f"nomadpy namespace apply {shlex.quote(variable.namespace)}")
-            missing = dataclasses.replace(variable, supplied=variable.supplied - set(stored))
+            missing = dataclasses.replace(variable, supplied=variable.supplied - stored)
             commands.append(supply_command(missing))
     if commands:
         head = (
@@ -274,6 +275,18 @@ def check_secrets(client: Client, stack: Stack) -> None:
             "Store the secrets, then try again:"
         )
         raise CliError("\n  ".join([head, *dict.fromkeys(commands)]))
+
+
+def _provided_later(stack: Stack, variable: Variables) -> set[str]:
+    """Return the items that will be stored before the jobs start."""
+    if (storage := stack.storage) is None:
+        return set()
+    items = set(storage.pending_items.get(variable.supplied_path, ()))
+    if storage.is_live and (database := storage.database):
+        jobs = (job for job in stack.jobs if job.id == variable.job)
+        if any(task_names(job.job) & database.tasks for job in jobs):
+            items.add(database.item)
+    return items
 
 
 def has_pending_uploads(job: Row) -> bool:

@@ -43,6 +43,7 @@ from nomadpy.stacks.data_changes import (
 from nomadpy.stacks.deployed import StackState, mounts_of, volume_sources
 from nomadpy.stacks.jobs import stack_jobs, task_names
 from nomadpy.stacks.lock import DeployLock
+from nomadpy.stacks.operations.database import DatabasePlan, plan_database
 from nomadpy.stacks.planning.drift import Drift, find_drift
 from nomadpy.stacks.planning.masking import masked_diff
 from nomadpy.stacks.record import has_unfinished_restore
@@ -138,6 +139,8 @@ class StackPlan:
     """The volumes that give way to another version of their local files, and that no service has written to."""
     is_partly_restored: bool = False
     drift: Sequence[Drift] = ()
+    database: DatabasePlan | None = None
+    """What the declared database still needs."""
 
     @property
     def revision(self) -> StackRevision:
@@ -152,6 +155,11 @@ class StackPlan:
     def expecting(self, revision: StackRevision) -> StackPlan:
         """Return a plan that the servers apply only if the stack is at this revision."""
         return replace(self, scope=self.scope._replace(expected=revision))
+
+    @property
+    def database_notes(self) -> list[str]:
+        """The lines that describe `database`."""
+        return self.database.describe() if self.database else []
 
     def describe_drift(self) -> list[str]:
         """Return a line for each manual change, and for each service that is no longer in the files."""
@@ -219,7 +227,13 @@ class StackPlan:
             lines.append(f"  {change.job}: {change.action}")
             lines += [f"    {line}" for line in details if line.strip()]
         return each_line(
-            [*lines, *self.describe_order(), *self.forecast.summary(), *self.describe_drift()]
+            [
+                *lines,
+                *self.database_notes,
+                *self.describe_order(),
+                *self.forecast.summary(),
+                *self.describe_drift(),
+            ]
         )
 
     def verify(self, settings: Settings, *, allow_data_loss: bool) -> None:
@@ -393,6 +407,7 @@ def plan_stack(client: Client, state: StackState, stack: Stack, scope: Scope) ->
     if not scope.rollback_to:
         actions = {change.job: change.action for change in plan.changes}
         plan = replace(plan, drift=find_drift(client, state, checked, actions, scope.scaled or {}))
+    plan = replace(plan, database=plan_database(client, state, stack))
     is_stopped = any(job.stop for job in state.specs)
     if is_stopped and has_unfinished_restore(client, state.namespace, state.name):
         plan = replace(plan, is_partly_restored=True)

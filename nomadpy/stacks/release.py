@@ -36,13 +36,14 @@ from nomadpy.stacks.data_changes import delete_moved_files, detached, remember_m
 from nomadpy.stacks.deployed import attached_volumes, volume_sources
 from nomadpy.stacks.history import History
 from nomadpy.stacks.jobs import task_names
+from nomadpy.stacks.operations.database import provide_database
 from nomadpy.stacks.operations.deletions import warn_of_empty_volumes
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.prefetch import prefetch_images
 from nomadpy.stacks.record import Intent, Record, update_record
 from nomadpy.stacks.release_files import delete_unused_variables
 from nomadpy.stacks.releases import submission
-from nomadpy.stacks.requests import Row
+from nomadpy.stacks.requests import Row, create_namespace
 from nomadpy.stacks.seeding import Seeding
 from nomadpy.stacks.stopping import await_migrations, stop_in_order
 from nomadpy.stacks.stored_inputs import JobInputs, save_inputs, save_project
@@ -87,6 +88,10 @@ class Deployer:
         seeds = self._stack.storage and self._stack.storage.seeds
         if self.plan.scope.expected or (self._state.jobs and (self._removed or seeds)):
             submission.admit(self._client, self.plan)
+        if self.plan.database:
+            if self._state.namespace in self.plan.checked.new_namespaces:
+                create_namespace(self._client, self._state.namespace)
+            provide_database(self._client, self._state.namespace, self.plan.database)
         if lock := self.plan.scope.lock:
             changed = {change.job for change in self.plan.changes if change.action != "unchanged"}
             await_migrations(self._client, lock, self._state.specs, changed)

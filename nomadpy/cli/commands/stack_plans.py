@@ -30,7 +30,7 @@ from nomadpy.local.application import application_files
 from nomadpy.local.text_input import read_file
 from nomadpy.stacks.building.project import plan_project
 from nomadpy.stacks.planning.report import as_markdown, as_text, report_of
-from nomadpy.stacks.planning.saved import MAX_PLAN_MB, SavedPlan, decode_plan, plan_saved, save_plan
+from nomadpy.stacks.planning.saved import MAX_PLAN_MB, decode_plan, plan_saved, save_plan
 
 _NOT_PLANNED = {"preview", "detach", "ignore-requests", *(flag.name for flag in LOCKING)}
 
@@ -79,11 +79,12 @@ def plan(call: Call) -> int:
         say(as_markdown(report) if options.on("markdown") else as_text(report))
     if options.text("out") and not report.error:
         saved = save_plan(planned, sources, report, allow_data_loss=allow_data_loss)
-        _write(options.text("out"), saved)
+        write_plan(options.text("out"), saved)
     return report.exit_code
 
 
-def _write(path: str, saved: SavedPlan) -> None:
+def write_plan(path: str, saved: msgspec.Struct) -> None:
+    """Save a plan as JSON. Raises CliError."""
     try:
         with open(path, "wb") as file:
             file.write(msgspec.json.format(msgspec.json.encode(saved)) + b"\n")

@@ -94,6 +94,12 @@ class Call:
         if is_interactive and not (self.options.on("yes") or agreed(question)):
             raise CliError("Canceled. Nothing was changed. To skip this prompt, pass -yes.")
 
+    def through(self, client: Client) -> Call:
+        """Return this invocation with another client, such as one for another namespace."""
+        call = Call(self.options, self.operands)
+        call.client = client
+        return call
+
     def operand(self, place: int = 0) -> str:
         """Return the operand at an index, or "" if there is none."""
         return self.operands[place] if place < len(self.operands) else ""

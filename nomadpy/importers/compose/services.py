@@ -8,7 +8,11 @@ from nomadpy.importers.compose import preview, semantics
 from nomadpy.importers.compose.checkout import note_lookups, note_service
 from nomadpy.importers.compose.data_protection import backup_commands
 from nomadpy.importers.compose.deploy import add_deployment
-from nomadpy.importers.compose.extensions import report_unknown_keys
+from nomadpy.importers.compose.extensions import (
+    connect_database,
+    declared_database,
+    report_unknown_keys,
+)
 from nomadpy.importers.compose.gpus import share_gpus
 from nomadpy.importers.compose.harmless import HARMLESS, account_for_harmless
 from nomadpy.importers.compose.images import add_pin, image_of
@@ -85,6 +89,7 @@ CONDITIONS = {
 def read(inputs: Inputs) -> list[Workload]:
     """Later files override earlier ones."""
     project = Project(inputs)
+    project.storage.database = declared_database(project)
     workloads: dict[str, Workload] = {}
     for name, service in project.services.items():
         declare_trigger(service)
@@ -196,6 +201,7 @@ def _container(project: Project, name: str, service: Field) -> Container:
         if not re.fullmatch(r"[A-Za-z_]\w*", key := entry.text(), re.ASCII):
             raise entry.invalid("the name of an environment variable, such as DATABASE_URL")
         container.env[key] = container.reveal(Secret(key))
+    connect_database(project.storage.database, container)
     add_pin(project, name, container)
     container.actions = backup_commands(service)
     _health(service["healthcheck"], container, restarts=swarm)

@@ -141,6 +141,7 @@ class ComposeConversion:
             running = self._running
             variable = read_secret(self._client, path, self._namespace, optional=True)
         stored = self._stored = dict(variable.items or {}) if variable else {}
+        stored.update(self._sources.pending_items.get(path, {}))
         self.variable_indexes = {path: variable.modify_index if variable else 0}
         inputs = dataclasses.replace(self.inputs, name=self._project, fallbacks=Fallbacks(stored))
         if is_preview(self._project):
@@ -355,6 +356,8 @@ class ComposeConversion:
             map_host_dirs=options.map_host_dirs,
             project=self.identity,
             pins=self._pins,
+            can_build=options.saved is None and options.images is None,
+            pending_items=options.pending_items,
         )
         if not self.inputs.compose_semantics:
             return storage

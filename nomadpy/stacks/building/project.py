@@ -53,7 +53,14 @@ def plan_project(
     else:
         stack, scope, earlier = _build_jobs(client, sources, lock)
     state = read_stack(client, stack.jobs[0].namespace, stack.name, earlier)
-    scaled = keep_counts(client, state, stack, sources.saved, scope.saved, reset=sources.reconcile)
+    scaled = keep_counts(
+        client,
+        state,
+        stack,
+        sources.saved,
+        scope.saved,
+        reset=sources.reconcile or sources.resets_counts,
+    )
     reruns = not sources.is_redeployment
     scope = scope._replace(
         prune=sources.prunes,

@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from nomadpy.api_client.errors import CliError, UsageError
@@ -77,6 +77,10 @@ class Sources:
     sandbox: Sandbox | None = None
     reconcile: bool = False
     """Whether to prune, and to undo manual scaling."""
+    resets_counts: bool = False
+    """Whether to undo manual scaling, without pruning."""
+    pending_items: Mapping[str, Mapping[str, str]] = frozendict()
+    """For a read-only plan, the items that will be stored before the deployment, by their variable's path."""
     is_read_only: bool = False
     """Whether to build and upload nothing. Such a plan can be shown or saved, but not applied."""
     images: KnownImages | None = None

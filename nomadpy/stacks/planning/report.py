@@ -66,13 +66,18 @@ def report_of(plan: StackPlan, settings: Settings, *, allow_data_loss: bool = Fa
         for change in plan.changes
     )
     unset = unset_variables(plan)
-    notes = [*plan.describe_order(), *plan.forecast.summary(), *plan.describe_drift()]
+    notes = [
+        *plan.database_notes,
+        *plan.describe_order(),
+        *plan.forecast.summary(),
+        *plan.describe_drift(),
+    ]
     if unset:
         notes.append(f"Not set: {in_sentence(unset)}. Store secrets with `nomadpy stack env set`.")
     return PlanReport(
         stack=plan.state.name,
         namespace=plan.state.namespace,
-        differs=bool(plan.changes_jobs or plan.drift or plan.checked.obsolete),
+        differs=bool(plan.changes_jobs or plan.drift or plan.checked.obsolete or plan.database),
         services=services,
         drift=tuple(plan.drift),
         orphans=tuple(plan.checked.obsolete),
@@ -85,14 +90,14 @@ def report_of(plan: StackPlan, settings: Settings, *, allow_data_loss: bool = Fa
 def as_text(report: PlanReport) -> str:
     """Format a report for a terminal or a log."""
     head = f'Plan for stack "{report.stack}" in namespace "{report.namespace}": {_summary(report)}.'
-    return each_line([head, *_service_lines(report), *report.notes, *report.error.splitlines()])
+    return each_line([head, *service_lines(report), *report.notes, *report.error.splitlines()])
 
 
 def as_markdown(report: PlanReport) -> str:
     """Format a report for a pull request's comment or a job's summary."""
     name = re.sub(r"[^\w/-]", "?", f"{report.namespace}/{report.stack}")
     parts = [f"### Plan for `{name}`: {_summary(report)}"]
-    if lines := _service_lines(report):
+    if lines := service_lines(report):
         parts.append(code_block(lines, "diff"))
     if report.notes:
         parts.append(code_block(report.notes))
@@ -124,7 +129,8 @@ def _summary(report: PlanReport) -> str:
     return ", ".join(counts)
 
 
-def _service_lines(report: PlanReport) -> list[str]:
+def service_lines(report: PlanReport) -> list[str]:
+    """Return the lines for the services that change."""
     lines = []
     for row in report.services:
         if row.action != "unchanged" or row.details:

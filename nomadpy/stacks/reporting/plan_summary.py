@@ -15,7 +15,7 @@ def describe_services(plan: StackPlan, *, is_brief: bool = False) -> str:
     """Format a plan with the names and fields of the user's files. is_brief: one line for an ordinary first deployment."""
     if not (plan.changed or any(change.notes or change.losses for change in plan.changes)):
         head = f'Plan for stack "{plan.state.name}": every service is unchanged.'
-        return each_line([head, *plan.describe_drift()])
+        return each_line([head, *plan.database_notes, *plan.describe_drift()])
     lines = [f'Plan for stack "{plan.state.name}":']
     names = []
     for change in plan.changes:
@@ -26,7 +26,13 @@ def describe_services(plan: StackPlan, *, is_brief: bool = False) -> str:
     if is_brief and not plan.state.jobs and all(map(_is_plain_creation, plan.changes)):
         lines = [f"{lines[0]} create {in_sentence(names)}."]
     return each_line(
-        [*lines, *plan.describe_order(), *plan.forecast.summary(), *plan.describe_drift()]
+        [
+            *lines,
+            *plan.database_notes,
+            *plan.describe_order(),
+            *plan.forecast.summary(),
+            *plan.describe_drift(),
+        ]
     )
 
 

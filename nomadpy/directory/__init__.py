@@ -1,0 +1,1 @@
+"""Plan, apply and export a directory of files that describes a cluster."""
