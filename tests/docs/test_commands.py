@@ -28,6 +28,7 @@ NOT_RUN = {
     "config/README.md": 1,
     "docs/guide/chaos.md": 1,
     "docs/guide/domains.md": 2,
+    "docs/guide/git.md": 1,
     "docs/guide/hosts.md": 3,
     "docs/guide/install.md": 1,
     "docs/guide/recovery.md": 3,

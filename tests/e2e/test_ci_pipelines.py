@@ -114,7 +114,7 @@ def test_pipelines_deploy_the_main_branch_and_previews(tmp_path):
             "DEPLOY_SSH_KEY": ssh["ssh-key"],
             "DEPLOY_KNOWN_HOSTS": ssh["ssh-known-hosts"],
         }
-        for job, variables in (("production", {}), ("preview", tunnel)):
+        for job, variables in (("staging", {}), ("preview", tunnel)):
             script = "\n".join([*prepare, gitlab[job]["script"]])
             app.run(*SHELL, script, DEPLOY_CONTEXT=secret, CI_MERGE_REQUEST_IID="8", **variables)
         assert "mr-8" in running()

@@ -1,15 +1,24 @@
 name: Deploy with nomadpy
-description: Deploy the repository's application. A pull request gets a preview, which is removed when it closes.
+description: Plan, deploy or promote the repository's application, or plan or apply a cluster's directory.
 
 inputs:
+  command:
+    description: One of up, plan, promote, cluster-plan and cluster-apply. In a pull request, up deploys a preview, which is removed when it closes. Plans go to the job's summary.
+    default: up
   context:
     description: The output of `nomadpy context share`. If it was shared with -issuer, the job needs the id-token permission. Otherwise, it is a secret.
     required: true
+  source-context:
+    description: For promote, the context that the release comes from.
+    default: ""
+  secrets:
+    description: For cluster-apply, the directory's secrets, as lines of NAME=VALUE or as a JSON object.
+    default: ""
   directory:
     description: The project's directory.
     default: .
   args:
-    description: More arguments for `up`, one per line, such as -pull or -name=shop.
+    description: More arguments, one per line, such as -pull or -name=shop. For a cluster's directory, its path.
     default: ""
   ttl:
     description: How long a preview lasts after its last deployment.
@@ -42,6 +51,9 @@ runs:
       working-directory: ${{ inputs.directory }}
       env:
         NOMADPY_CI_CONTEXT: ${{ inputs.context }}
+        NOMADPY_CI_COMMAND: ${{ inputs.command }}
+        NOMADPY_CI_SOURCE: ${{ inputs.source-context }}
+        NOMADPY_CI_SECRETS: ${{ inputs.secrets }}
         NOMADPY_CI_ARGS: ${{ inputs.args }}
         NOMADPY_CI_TTL: ${{ inputs.ttl }}
         NOMADPY_CI_OUTSIDE: ${{ inputs.allow-outside }}
@@ -81,15 +93,35 @@ runs:
           connection+=(-ssh-option "UserKnownHostsFile=$NOMADPY_CONFIG_DIR/known_hosts" -ssh-option StrictHostKeyChecking=yes)
         fi
         nomadpy="$RUNNER_TEMP/nomadpy/bin/nomadpy"
-        if ! printenv NOMADPY_CI_CONTEXT | "$nomadpy" context import -use "${connection[@]}" -; then
+        if ! printenv NOMADPY_CI_CONTEXT | "$nomadpy" context import -use -name target "${connection[@]}" -; then
           echo 'If a firewall or SSH keeps the runner out, see "Let the runner reach the cluster" in the manual.'
           exit 1
         fi
-        # A Compose file can read the environment.
+        if [ "$NOMADPY_CI_COMMAND" = promote ]; then
+          printenv NOMADPY_CI_SOURCE | "$nomadpy" context import -name source "${connection[@]}" -
+        fi
+        # A Compose file can read the environment, but not the shell's own variables.
+        secrets=$NOMADPY_CI_SECRETS
+        unset NOMADPY_CI_SOURCE NOMADPY_CI_SECRETS
         unset NOMADPY_CI_CONTEXT NOMADPY_CI_SSH_KEY ACTIONS_ID_TOKEN_REQUEST_URL ACTIONS_ID_TOKEN_REQUEST_TOKEN
 
         mapfile -t args < <(tr -d '\r' <<<"$NOMADPY_CI_ARGS" | grep .)
-        if [ -z "$NOMADPY_CI_NUMBER" ]; then
+        plan() {
+          # The exit code 2 means that the cluster differs from the files.
+          { "$nomadpy" "$1" plan -markdown "${args[@]}" || [ $? -eq 2 ]; } | tee -a "$GITHUB_STEP_SUMMARY"
+        }
+        if [ "$NOMADPY_CI_COMMAND" = plan ]; then
+          plan stack
+        elif [ "$NOMADPY_CI_COMMAND" = cluster-plan ]; then
+          plan cluster
+        elif [ "$NOMADPY_CI_COMMAND" = cluster-apply ]; then
+          printf '%s' "$secrets" | "$nomadpy" cluster apply -secrets - "${args[@]}"
+        elif [ "$NOMADPY_CI_COMMAND" = promote ]; then
+          "$nomadpy" stack promote -context source -to-context target "${args[@]}"
+        elif [ "${NOMADPY_CI_COMMAND:-up}" != up ]; then
+          echo "The command must be up, plan, promote, cluster-plan or cluster-apply."
+          exit 1
+        elif [ -z "$NOMADPY_CI_NUMBER" ]; then
           "$nomadpy" up "${args[@]}"
         elif [ "$NOMADPY_CI_STATE" = closed ]; then
           # Pass on the arguments that decide which stack was deployed.

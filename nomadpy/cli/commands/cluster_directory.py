@@ -10,7 +10,7 @@ from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.cli.commands.job.health import wait_for
 from nomadpy.cli.commands.stack_plans import write_plan
 from nomadpy.cli.commands.up import deploy, requested_watch
-from nomadpy.cli.core.command import CONFIRMED, JSON, VERBOSE, Call, command
+from nomadpy.cli.core.command import JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
 from nomadpy.cli.core.output import say, warn
 from nomadpy.cli.progress.follow import Follower
@@ -89,7 +89,7 @@ def plan(call: Call) -> int:
             "path",
         ),
         Flag("ignore-lock", "Do not wait for another `cluster apply`."),
-        CONFIRMED,
+        Flag("yes", "Apply the plan without asking on a terminal."),
         VERBOSE,
     ),
     operands=(1, 1),

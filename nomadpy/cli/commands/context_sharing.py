@@ -51,7 +51,8 @@ _SECRETS_IN_REACH = {
     "  on-call   View, restart, scale and roll back.\n"
     "  ci        View and deploy, without exec or reading secrets back.\n"
     "  deployer  Also exec, and read and change secrets.\n"
-    "  admin     Do anything in the cluster.",
+    "  admin     Do anything in the cluster.\n\n"
+    "The role cluster-planner is a planner in every namespace, and can also run `cluster plan`.",
     flags=(
         text("role", "One of the roles above. Defaults to viewer.", "role"),
         text(

@@ -6,7 +6,7 @@ from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
 from nomadpy.runtime.printable import one_line
 
-_SHARED_TOKEN = re.compile(r"(.+) \((?:viewer|planner|on-call|ci|deployer|admin)\)")
+_SHARED_TOKEN = re.compile(r"(.+) \((?:viewer|planner|cluster-planner|on-call|ci|deployer|admin)\)")
 """How `context share` names a token."""
 _MAX_NAMED = 5
 
