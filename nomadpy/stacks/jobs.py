@@ -5,7 +5,7 @@ from nomadpy.api_client.views import view, views
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
 from nomadpy.models.jobs.task import Task
-from nomadpy.stacks.requests import Row
+from nomadpy.stacks.requests import Row, tasks_of
 
 
 def job_tasks(job: Job | Row) -> list[tuple[TaskGroup, Task]]:
@@ -28,6 +28,9 @@ def stack_name(job: Job | JobListStub | Row) -> str:
 
 def task_names(job: Job | Row) -> set[str]:
     """Return the names of a job's tasks, which in Compose are its services."""
+    if isinstance(job, dict):
+        # Decoding a job that has not been canonicalized is slow.
+        return {task.get("Name") or "" for _, task in tasks_of(job)}
     return {task.name for _, task in job_tasks(job)}
 
 

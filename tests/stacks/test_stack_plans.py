@@ -14,8 +14,10 @@ from nomadpy.api_client.roles import ROLE_POLICIES, ensure_policy
 from nomadpy.api_client.views import view
 from nomadpy.importers.target import ImageSource
 from nomadpy.local.images import StoredImage
+from nomadpy.models.job_owner import DATABASE_META
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.secret_references import reference_to
+from nomadpy.postgres import members
 from nomadpy.sdk.testing import dev_agent
 from nomadpy.stacks.building.data_images import DataImages
 from nomadpy.stacks.building.known_images import build_fingerprints
@@ -440,3 +442,28 @@ def test_a_promotion_needs_a_digest_for_every_image(app):
     app.define(a=IDLE)
     app.release()
     assert "no digest for app" in app.cli("stack", "promote", "-to-stack=other", app.name, status=1)
+
+
+def test_a_viewer_sees_the_status_of_a_database_but_not_its_files(app):
+    def register(name, task):
+        group = {"Name": "postgres", "Tasks": [{"Name": "postgres", **task}]}
+        job = {"ID": name, "Meta": {DATABASE_META: f"{name}-1"}, "TaskGroups": [group]}
+        app.api.put("/v1/jobs", {"Job": job})
+
+    register("unplaced", {"Driver": "docker", "Config": {"image": "postgres"}})
+    assert "unplaced.default.virtual.nomad" in app.by("viewer", "postgres status", "unplaced")
+    files = [
+        {
+            "DestPath": "local/status.json",
+            "EmbeddedTmpl": '{"state": "running", "role": "primary"}',
+        },
+        {"DestPath": "local/patroni.json", "EmbeddedTmpl": '"hunter1"'},
+    ]
+    config = {"command": "sleep", "args": ["600"]}
+    register("member", {"Driver": "raw_exec", "Config": config, "Templates": files})
+    with app.client("viewer") as viewer:
+        primary = wait(lambda: members.primary_of(members.read(viewer, "member")))
+        with pytest.raises(ApiError, match="Permission denied"):
+            members.read_file(viewer, primary.alloc_id, "patroni.json")
+    with app.client("planner") as planner, pytest.raises(ApiError, match="Permission denied"):
+        members.read(planner, "member")

@@ -185,7 +185,7 @@ class ComposeConversion:
         self._images.dry_run, self._uploaded = False, set(uploaded)
         self._written_files.cache_clear()
         listed = dict(pinner.node_volumes)
-        for _, task in (pair for job in draft.jobs for pair in job_tasks(job.job)):
+        for _, task in (pair for job in draft.jobs if known for pair in job_tasks(job.job)):
             if (image := known.get(task.name)) and image.volumes is not None:
                 name = image.pin.reference if image.pin else (task.config or {})["image"]
                 listed[name] = list(image.volumes)

@@ -73,7 +73,7 @@ class ValueHider:
     def _already_hidden(self) -> set[str]:
         """The deployed jobs that keep their values in a variable, if the token can use that."""
         jobs = (job for job in self.deployed.values() if not self._was_plain(job.id))
-        return {job.id for job in jobs if self._may_use(job, write=False)}
+        return {job.id for job in jobs if self.is_read_only or self._may_use(job, write=False)}
 
     def _was_plain(self, job_id: str) -> bool:
         old = self.deployed.get(job_id)

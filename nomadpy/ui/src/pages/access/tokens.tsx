@@ -157,6 +157,7 @@ function NewToken({ done }: { done: (token: Token) => void }) {
             ["1h", "after an hour"],
             ["8h", "after 8 hours"],
             ["24h", "after a day"],
+            ["720h", "after 30 days"],
             ["", "never"],
           ]}
         />
