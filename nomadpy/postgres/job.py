@@ -24,6 +24,7 @@ _MONITORED = {
     "backups": "backups",
     "checksums": "page checksums",
     "connections": "free connection slots",
+    "locks": "no long lock waits",
     "configuration": "valid configuration",
 }
 _MIN_SHM_BYTES = 256 << 20

@@ -32,6 +32,18 @@ class ReportedPeriod(msgspec.Struct):
     is_open: bool
 
 
+class ReportedQuery(msgspec.Struct):
+    """A session that is slow, waits for a lock or holds one. `text` ends before its first literal value."""
+
+    pid: int
+    database: str
+    application: str
+    state: str
+    seconds: int
+    blocked_by: list[int]
+    text: str
+
+
 class Member(msgspec.Struct, kw_only=True):
     """problems: the reason for each failing check. Only the primary reports `replicas` and backups.
 
@@ -63,6 +75,7 @@ class Member(msgspec.Struct, kw_only=True):
     connections: int | None = None
     connection_limit: int | None = None
     size_bytes: int | None = None
+    queries: list[ReportedQuery] = []
 
     @property
     def is_outdated(self) -> bool:

@@ -61,6 +61,18 @@ class MemberStatus(Wire, frozen=True):
     version: str
 
 
+class Query(Wire, frozen=True):
+    """See `ReportedQuery`. `seconds` is the age of an active query, and otherwise of the session's transaction."""
+
+    pid: int = msgspec.field(name="PID")
+    database: str
+    application: str
+    state: str
+    seconds: int
+    blocked_by: list[int]
+    text: str
+
+
 class Status(Summary, frozen=True):
     """Times are in Unix nanoseconds, or 0 if unknown. size: in bytes. databases: the SQL databases with a login."""
 
@@ -74,6 +86,7 @@ class Status(Summary, frozen=True):
     connections: int | None
     connection_limit: int | None
     size: int | None
+    queries: list[Query]
 
 
 class History(Wire, frozen=True):
@@ -163,6 +176,7 @@ def read_status(client: Client, database: Database) -> Status:
         connections=leader.connections if leader else None,
         connection_limit=leader.connection_limit if leader else None,
         size=leader.size_bytes if leader else None,
+        queries=[Query(*msgspec.structs.astuple(row)) for row in leader.queries] if leader else [],
     )
 
 

@@ -11,8 +11,8 @@ from nomadpy.postgres import (
     volumes,
 )
 from nomadpy.postgres.record import Database
-from nomadpy.postgres.status import Summary, list_databases, read_status, visible_database
-from nomadpy.runtime.printable import each_line, size
+from nomadpy.postgres.status import Query, Summary, list_databases, read_status, visible_database
+from nomadpy.runtime.printable import each_line, one_line, size
 
 
 @command(
@@ -90,5 +90,14 @@ def show_status(call: Call, database: Database) -> None:
     ]
     if rows:
         section("Members", table("Node|Alloc|Role|State|Lag|Version", rows))
+    if status.queries:
+        header = "PID|Database|Application|State|For|Blocked By|Query"
+        section("Slow and Waiting Queries", table(header, map(_query_row, status.queries)))
     if status.problems:
         section("Problems", each_line(status.problems))
+
+
+def _query_row(query: Query) -> list[str]:
+    blockers = ", ".join(map(str, query.blocked_by)) or "-"
+    cells = (query.pid, query.database, query.application or "-", query.state, f"{query.seconds}s")
+    return [one_line(str(cell)) for cell in (*cells, blockers, query.text)]

@@ -6,7 +6,7 @@ import json
 import time
 from urllib.parse import urlsplit
 
-from . import backups, configuration, metrics, parameters, unarchived
+from . import backups, configuration, metrics, parameters, queries, unarchived
 from .local import (
     DATA,
     REWINDING,
@@ -33,7 +33,7 @@ SELECT coalesce(json_object_agg(application_name, json_build_object(
 FROM pg_stat_replication
 WHERE state = 'streaming' AND usename = 'replicator' AND application_name != 'pg_basebackup'
 """
-_ACTIVITY = """
+_ACTIVITY = f"""
 WITH client AS (SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid != pg_backend_pid())
 SELECT json_build_object(
     'connections', (SELECT count(*) FROM client),
@@ -45,7 +45,8 @@ SELECT json_build_object(
         WHERE datconnlimit BETWEEN 1 AND (SELECT count(*) FROM client WHERE datid = d.oid)
         UNION SELECT rolname FROM pg_roles r
         WHERE rolconnlimit BETWEEN 1 AND (SELECT count(*) FROM client WHERE usesysid = r.oid)),
-    'read_damage', EXISTS (SELECT FROM pg_stat_database WHERE checksum_last_failure > now() - interval '1 hour'))
+    'read_damage', EXISTS (SELECT FROM pg_stat_database WHERE checksum_last_failure > now() - interval '1 hour'),
+    'queries', {queries.SQL})::jsonb
 """
 
 
@@ -59,6 +60,8 @@ def activity_problems(activity: Json) -> dict[str, str]:
         )
     elif names := ", ".join(activity["at_own_limit"][:5]):
         problems["connections"] = f"new connections fail because of the CONNECTION LIMIT of {names}"
+    if waits := queries.lock_problem(activity.get("queries", [])):
+        problems["locks"] = waits
     if activity["read_damage"]:
         problems["checksums"] = "a query read a damaged page in the last hour. See the member's log"
     return problems
@@ -172,6 +175,7 @@ class Monitor:
             "archive_delay_s": round(delay_s),
             "connections": activity["connections"],
             "connection_limit": activity["connection_limit"],
+            "queries": queries.summarize(activity.get("queries", [])),
             "size_bytes": self._size_bytes,
             "backup_revision": self._schedule.checked,
         }

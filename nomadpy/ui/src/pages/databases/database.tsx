@@ -25,10 +25,17 @@ interface Member {
   Version: string;
 }
 
+interface Query extends Record<"Database" | "Application" | "State" | "Text", string> {
+  PID: number;
+  Seconds: number;
+  BlockedBy: number[];
+}
+
 interface DatabaseStatus extends Record<"Health" | "Reason" | "Primary" | "Replicas" | "Attached" | "Replication" | "Backups", string> {
   LastBackupTime: number;
   Problems: string[];
   Members: Member[];
+  Queries: Query[];
   Restorable: { Start: string; End: string; Open: boolean }[];
   LastFailoverTime: number;
   Databases: string[];
@@ -46,6 +53,15 @@ const columns = (isOutdated: boolean): Column<Member>[] => [
   { title: "State", cell: (member) => <Status status={member.State} tone={isOutdated ? "unknown" : toneOf(member.State)} /> },
   { title: "Lag", cell: (member) => (member.Lag === null ? "–" : bytes(member.Lag)), right: true },
   { title: "Version", cell: (member) => member.Version, minor: true, right: true },
+];
+
+const QUERY_COLUMNS: Column<Query>[] = [
+  { title: "PID", cell: (query) => query.PID },
+  { title: "Database", cell: (query) => query.Database, minor: true },
+  { title: "Application", cell: (query) => query.Application || "–", minor: true },
+  { title: "State", cell: (query) => <span class="wrap">{query.BlockedBy.length ? `waiting for ${query.BlockedBy.join(", ")}` : query.State}</span> },
+  { title: "For", cell: (query) => `${query.Seconds}s`, right: true },
+  { title: "Query", cell: (query) => <code class="wrap">{query.Text}</code> },
 ];
 
 function Graphs({ name, namespace }: { name: string; namespace: string }) {
@@ -92,6 +108,11 @@ export default function DatabasePage({ params }: PageProps) {
                 <span>{problem}</span>
               </p>
             ))}
+            {database.Queries.length > 0 && (
+              <Box title="Slow and waiting queries">
+                <Table what="query" rows={database.Queries} rowKey={(query) => String(query.PID)} columns={QUERY_COLUMNS} />
+              </Box>
+            )}
             <Box title="PostgreSQL">
               <Facts
                 facts={[
