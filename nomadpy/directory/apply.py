@@ -13,7 +13,7 @@ from nomadpy.api_client.errors import CliError, if_interrupted
 from nomadpy.api_client.monitoring.command_lock import CommandLock
 from nomadpy.directory import databases, jobs, stacks
 from nomadpy.directory.changes import Change
-from nomadpy.directory.kinds import KINDS, WORKLOADS, Key
+from nomadpy.directory.kinds import BACKUP, KINDS, WORKLOADS, Key
 from nomadpy.directory.objects import PENDING, changes_storage, identity_or_any
 from nomadpy.directory.plan import Clients, DirectoryPlan, read_cluster, stored_workload
 from nomadpy.directory.writes import ObjectWriter
@@ -43,7 +43,7 @@ def hold_lock(lock: CommandLock) -> None:
 
 
 def verify(plan: DirectoryPlan, recovery_path: str = "") -> RecoveryTarget | None:
-    """Raise CliError unless the whole plan can be applied. Returns where the recovery file goes, if one is written."""
+    """Raise CliError unless the whole plan can be applied. Returns where the recovery file goes, if anywhere."""
     if not plan.cluster.response.is_management:
         raise CliError(
             "No changes were made, because applying a directory needs a management token."
@@ -54,7 +54,8 @@ def verify(plan: DirectoryPlan, recovery_path: str = "") -> RecoveryTarget | Non
         raise CliError(
             f"No changes were made, because the plan needs {in_sentence(missing)}. Pass the values with -secrets FILE."
         )
-    if not any(row.kind == "backup" and changes_storage(row.fields) for row in plan.changes):
+    is_needed = any(row.kind == "backup" and changes_storage(row.fields) for row in plan.changes)
+    if not (is_needed or (recovery_path and BACKUP in plan.cluster.declared)):
         return None
     if not recovery_path:
         raise CliError(
@@ -80,6 +81,8 @@ def apply_directory(
     record = _Record(clients, plan)
     applier = _Applier(clients, plan, front_end, writer)
     try:
+        if BACKUP in plan.cluster.stored:
+            writer.finish_backup_policy()
         for batch in _batches([change for change in plan.changes if change.writes]):
             record.announce(batch, writer.rule_ids)
             steps = [batch] if batch[0].kind == "setting" else [[change] for change in batch]
@@ -95,6 +98,12 @@ def apply_directory(
             raise CliError(f"{error}\n{_AGAIN}") from error
         raise
     record.settle(writer.rule_ids, is_complete=True)
+    if failed := [f'{row.kind} "{row.name}"' for row in plan.changes if row.has_failed]:
+        raise CliError(
+            one_line(
+                f"The cluster matches the directory, but the last deployment of {in_sentence(failed)} has not succeeded."
+            )
+        )
 
 
 def _batches(changes: Sequence[Change]) -> Iterator[list[Change]]:

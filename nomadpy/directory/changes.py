@@ -33,6 +33,8 @@ class Change(Wire, frozen=True, kw_only=True):
     """The secrets that the change needs, and that were not supplied."""
     error: str = ""
     """Why the change cannot be applied."""
+    has_failed: bool = False
+    """Whether an unchanged job or stack is still broken by the deployment that made it match its files."""
 
     @property
     def key(self) -> Key:

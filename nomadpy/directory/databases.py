@@ -75,11 +75,10 @@ def plan_database(client: Client, cluster: Cluster, row: Declaration) -> Change:
 def _check(cluster: Cluster, row: Declaration) -> None:
     record.route(row.key.label)
     changes = msgspec.convert(row.spec, Changes)
-    if (changes.backup or "").startswith("s3:") and row.key in cluster.stored:
-        changes = replace(
-            changes, backup=None
-        )  # Only a change of location needs the storage's key.
-    with_changes(record.new(row.key.label, row.key.namespace), changes)
+    # The storage's key comes from the environment, and only a new database needs it now.
+    skips_key = (changes.backup or "").startswith("s3:") and row.key in cluster.stored
+    checked = replace(changes, backup=None) if skips_key else changes
+    with_changes(record.new(row.key.label, row.key.namespace), checked)
     has_policy = BACKUP in cluster.declared or BACKUP in cluster.stored
     if changes.backup == cluster_backups.LOCATION and not has_policy:
         raise CliError('backup = "cluster" needs a backup block')

@@ -191,7 +191,7 @@ class _Exporter:
                 self._add(Key("variable", f"{namespace}/{path}"), {"items": references})
 
     def _add_applications(self, stubs: list[JobListStub]) -> None:
-        stacks = {}
+        stacks: dict[Key, None] = {}
         pools = {pool_job_id(job.id) for job in stubs}
         for job in stubs:
             name = stack_name(job)

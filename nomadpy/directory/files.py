@@ -67,12 +67,21 @@ def read_directory(path: str, warn: Callable[[str], None]) -> Directory:
                 "The cluster records what it creates under that name, so give each directory its own."
             )
         )
+    project_folders = {
+        os.path.dirname(os.path.realpath(file))
+        for row in reader.declarations.values()
+        if row.key.kind == "stack"
+        for file in row.spec["Files"]
+    }
     for file in files:
         if os.path.realpath(file) in reader.used_files:
             continue
         if file.endswith(_JOB_SUFFIXES):
             reader.add_job_file(file)
-        elif os.path.basename(file) in COMPOSE_FILES:
+        elif (
+            os.path.basename(file) in COMPOSE_FILES
+            and os.path.dirname(os.path.realpath(file)) not in project_folders
+        ):
             relative = os.path.relpath(file, path)
             raise CliError(
                 one_line(

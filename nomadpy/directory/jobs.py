@@ -2,12 +2,14 @@
 
 import hashlib
 import re
+from collections.abc import Mapping
 
 import msgspec
 
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.api_client.routes.jobs import deregister, job_document
+from nomadpy.api_client.routes.jobs import deregister, job_document, read_health
+from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.views import view, views
 from nomadpy.directory.changes import Change, FieldChange
 from nomadpy.directory.files import Declaration
@@ -16,8 +18,10 @@ from nomadpy.local.job_check import check_job
 from nomadpy.models.cluster.directory import HIDDEN, StoredObject
 from nomadpy.models.job_owner import owning_database, owning_stack
 from nomadpy.models.jobs.diff import JobDiff
+from nomadpy.models.jobs.health import BLOCKED, UNHEALTHY, JobHealth
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.replies import JobPlanResponse, JobRegisterResponse
+from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.stacks.reporting.diff_summary import changed_fields
 from nomadpy.stacks.requests import job_versions
 
@@ -73,7 +77,8 @@ def plan_job(client: Client, row: Declaration, *, may_defer: bool) -> Change:
     if current is None:
         return change
     if diff.type == "None":
-        return Change(kind=key.kind, name=key.name, action="unchanged")
+        unchanged = Change(kind=key.kind, name=key.name, action="unchanged")
+        return with_health(client, unchanged, {key.label: read_health(client, key.label)})
     fields = []
     for owner, path, field in changed_fields(diff):
         old, new = field.old, field.new
@@ -81,6 +86,21 @@ def plan_job(client: Client, row: Declaration, *, may_defer: bool) -> Change:
             old, new = old and HIDDEN, new and HIDDEN
         fields.append(FieldChange(owner + path, old or None, new or None))
     return msgspec.structs.replace(change, fields=tuple(dict.fromkeys(fields)))
+
+
+def with_health(client: Client, change: Change, healths: Mapping[str, JobHealth | None]) -> Change:
+    """Note the jobs of an unchanged object that do not work, so that a repeated run cannot hide a failed one."""
+    for job_id, health in healths.items():
+        if health and health.state in UNHEALTHY:
+            latest = view(Deployment, find(client, f"/v1/job/{escaped(job_id)}/deployment") or {})
+            change = msgspec.structs.replace(
+                change,
+                notes=(*change.notes, f"{job_id} is {health.state}: {health.reason}"),
+                has_failed=change.has_failed
+                or health.state == BLOCKED
+                or latest.status == "failed",
+            )
+    return change
 
 
 def register_job(client: Client, change: Change, row: Declaration) -> JobRegisterResponse:

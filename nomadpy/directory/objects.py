@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -163,7 +164,7 @@ def _needed_secrets(row: Declaration, old: Spec, fields: Sequence[FieldChange]) 
     rewrites_all = row.key.kind == "alert_channel" or changes_storage(fields)
     names = []
     for path, secret in references_in(row.spec):
-        stored = old
+        stored: Any = old
         for part in path.split(".", 1 if row.key.kind == "variable" else -1):
             stored = (stored or {}).get(part)
         if rewrites_all or not stored:

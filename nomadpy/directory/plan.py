@@ -22,7 +22,7 @@ from nomadpy.directory.objects import (
     plan_object,
     plan_pruning,
 )
-from nomadpy.directory.secrets import references_in, resolved
+from nomadpy.directory.secrets import literal_items, references_in, resolved
 from nomadpy.models.cluster.directory import (
     HIDDEN,
     ClusterPlanRequest,
@@ -71,17 +71,18 @@ class DirectoryPlan:
 
     @property
     def uncompared_secrets(self) -> list[str]:
-        """The names of the secrets whose stored values may differ without showing in the plan."""
-        compared = self.secrets if self.cluster.response.is_management else {}
-        return sorted(
-            {
-                secret.name
-                for key, row in self.cluster.declared.items()
-                if key in self.cluster.stored
-                for _, secret in references_in(row.spec)
-                if secret.name not in compared
-            }
-        )
+        """The names of the secrets and variables' items whose stored values may differ without showing in the plan."""
+        is_management = self.cluster.response.is_management
+        names = set()
+        for key, row in self.cluster.declared.items():
+            if key in self.cluster.stored:
+                references = (secret.name for _, secret in references_in(row.spec))
+                names.update(
+                    name for name in references if not (is_management and name in self.secrets)
+                )
+                if key.kind == "variable" and not is_management:
+                    names.update(literal_items(row.spec["Items"]))
+        return sorted(names)
 
 
 def read_cluster(client: Client, directory: Directory, secrets: Mapping[str, str]) -> Cluster:
@@ -169,8 +170,8 @@ class _WorkloadPlanner:
 
     def plan(self, row: Declaration) -> Change:
         failed = Change(kind=row.key.kind, name=row.key.name, action="update")
-        if error := missing_requirement(self._cluster, row):
-            return replace(failed, error=error)
+        if problem := missing_requirement(self._cluster, row):
+            return replace(failed, error=problem)
         try:
             return self._plan(row)
         except CliError as error:

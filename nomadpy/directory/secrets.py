@@ -45,6 +45,11 @@ def references_in(value: Any, path: str = "") -> Iterator[tuple[str, Reference]]
             yield from references_in(item, f"{path}.{key}" if path else key)
 
 
+def literal_items(items: Mapping[str, str | Reference]) -> dict[str, str]:
+    """Return the items of a variable whose values are in the directory."""
+    return {name: value for name, value in items.items() if isinstance(value, str)}
+
+
 def resolved(value: Any, look_up: Callable[[str], str | None]) -> Any:
     """Return a copy of an object in which `look_up` has replaced each reference."""
     if isinstance(value, Reference):

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
-from nomadpy.directory.changes import Change
+from nomadpy.directory.changes import Action, Change
 from nomadpy.directory.files import Declaration
-from nomadpy.directory.jobs import DEFERRED, submitted_index
+from nomadpy.directory.jobs import DEFERRED, submitted_index, with_health
 from nomadpy.directory.kinds import Key
 from nomadpy.directory.objects import Cluster
-from nomadpy.directory.secrets import resolved
+from nomadpy.directory.secrets import literal_items, resolved
 from nomadpy.models.cluster.directory import StoredObject
 from nomadpy.stacks.building.project import plan_project
 from nomadpy.stacks.building.sources import Sources
@@ -52,14 +52,18 @@ def sources_of(cluster: Cluster, row: Declaration, *, prune: bool) -> Sources:
 def pending_variables(
     cluster: Cluster, stack: Key, earlier: Sequence[Change], secrets: Mapping[str, str]
 ) -> PendingItems:
-    """Return the items that change in a stack's namespace before it is deployed."""
-    pending = {}
+    """Return the items that the directory will have stored in a stack's namespace, as far as they are known or change."""
+    pending = {
+        key.label: literal_items(row.spec.get("Items", {}))
+        for key, row in cluster.declared.items()
+        if key.kind == "variable" and key.namespace == stack.namespace
+    }
     for change in earlier:
         if change.kind == "variable" and change.key.namespace == stack.namespace:
             declared = cluster.declared[change.key].spec["Items"]
             items = resolved(declared, lambda name: secrets.get(name, _STAND_IN))
             changed = (field.path.removeprefix("items.") for field in change.fields)
-            pending[change.key.label] = {name: items[name] for name in changed}
+            pending[change.key.label] |= {name: items[name] for name in changed}
     return pending
 
 
@@ -82,13 +86,15 @@ def plan_stack(
     notes = [*service_lines(report), *(note for note in report.notes if "-reconcile" not in note)]
     change = replace(_change(client, key, plan.state), notes=tuple(notes), error=report.error)
     if not (plan.changes_jobs or plan.drift or plan.database):
-        return replace(change, action="unchanged", version=""), plan
+        stubs = stack_jobs(client, key.label, key.namespace)
+        healths = {stub.id: stub.health for stub in stubs}
+        return with_health(client, replace(change, action="unchanged", version=""), healths), plan
     builds = _digest(sorted(plan.scope.builds.values()))
     return replace(change, version=f"{change.version} {builds}"), plan
 
 
 def _change(client: Client, key: Key, state: StackState) -> Change:
-    action = "update" if state.jobs else "create"
+    action: Action = "update" if state.jobs else "create"
     return Change(kind=key.kind, name=key.name, action=action, version=str(_version(client, state)))
 
 

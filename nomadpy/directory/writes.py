@@ -15,7 +15,7 @@ from nomadpy.directory.secrets import resolved
 from nomadpy.local import backups
 from nomadpy.local.specs.spec_file import Spec
 from nomadpy.models.access.auth_method import REDACTED
-from nomadpy.models.cluster.backups import BackupChange, BackupsEnabled
+from nomadpy.models.cluster.backups import BackupChange, BackupsEnabled, RecoveryFile
 from nomadpy.models.cluster.directory import BackupSpec
 from nomadpy.postgres.cluster_backups import apply_policy
 
@@ -128,19 +128,32 @@ class ObjectWriter:
         response = client.put(
             backups.PATH, msgspec.to_builtins(request), query, doing="changing the backup policy"
         )
-        warnings = view(BackupsEnabled, response).warnings
-        if storage and self._recovery:
-            recovery = self._recovery.save(client)
-            client.report(
-                f"Wrote {self._recovery.path}. Store it outside the cluster: no backup can be restored without it."
-            )
-            warnings += recovery.also_needed
-            warnings += backups.versioning_warning(recovery.storage).splitlines()
-        for warning in warnings:
+        for warning in view(BackupsEnabled, response).warnings:
             client.warn(f"Warning: {warning}")
         if not policy.enabled:
             client.delete(backups.PATH, doing="disabling backups")
-        if not apply_policy(client, backups.overview(client)):
-            raise CliError(
-                "Some databases do not follow the backup policy. Fix that, and run `nomadpy backup enable`."
+        self.finish_backup_policy()
+
+    def finish_backup_policy(self) -> None:
+        """Do what follows a change of the policy, unless it is done. An earlier run may have been interrupted before that."""
+        client, target = self._client, self._recovery
+        if BACKUP not in self._cluster.declared:
+            return
+        if target and _is_outdated(target.existing, backups.read_recovery(client)):
+            recovery = target.save(client)
+            client.report(
+                f"Wrote {target.path}. Store it outside the cluster: no backup can be restored without it."
             )
+            versioning = backups.versioning_warning(recovery.storage).splitlines()
+            for warning in (*recovery.also_needed, *versioning):
+                client.warn(f"Warning: {warning}")
+        if not apply_policy(client, backups.overview(client)):
+            raise CliError("Some databases do not follow the backup policy.")
+
+
+def _is_outdated(saved: RecoveryFile | None, current: RecoveryFile) -> bool:
+    if saved and not current.keys.includes(saved.keys):
+        raise CliError(
+            "The recovery file has keys that the cluster lacks. Finish `nomadpy backup rotate-keys`, or choose another file."
+        )
+    return saved is None or (saved.storage, saved.keys) != (current.storage, current.keys)

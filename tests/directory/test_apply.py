@@ -299,11 +299,26 @@ def test_jobs_follow_their_files(api, repository, planner, tmp_path):
     assert api.get(f"/v1/job/{name}-found")["Stop"]
 
 
+def test_a_second_run_does_not_hide_a_job_that_failed_to_deploy(repository):
+    repository.declare("")
+    too_large = JOB.replace("count = 0", "").replace(
+        "env {", "resources {\n memory = 100000000\n}\nenv {"
+    )
+    deadline = 'update {\n min_healthy_time = "1ms"\n healthy_deadline = "10ms"\n progress_deadline = "20ms"\n}\ngroup "app"'
+    repository.write(
+        "app.nomad.hcl", too_large.replace("NAME", repository.name).replace('group "app"', deadline)
+    )
+    assert "did not deploy" in repository.apply(status=1)
+    assert "has not succeeded" in repository.apply(status=1)
+    repository.cli("job", "stop", "-purge", "-detach", repository.name)
+
+
 def test_stacks_follow_their_files_and_variables(api, repository, planner, tmp_path):
     name = repository.name
     namespace = f'namespace "{name}" {{}}\n'
     stack = f'stack "shop" {{\n namespace = "{name}"\n files = ["shop/compose.yaml"]\n variables = {{ KEY = "${{secret.KEY}}" }}\n}}'
-    web = SERVICE | {"environment": ["KEY=${KEY:?}"]}
+    stack = stack.replace("{ KEY", '{ TAG = "v1", KEY')
+    web = SERVICE | {"image": "app:${TAG}", "environment": ["KEY=${KEY:?}"]}
     repository.declare(namespace + stack)
     repository.write("shop/compose.yaml", json.dumps({"services": {"web": web, "mailer": SERVICE}}))
     key = f"stack/{name}/shop"
@@ -313,6 +328,10 @@ def test_stacks_follow_their_files_and_variables(api, repository, planner, tmp_p
     repository.plan(planner, status=0)
     repository.apply(repository.secrets(KEY="hunter1"))
     assert last_write(api) == before
+
+    repository.declare(namespace + stack.replace("v1", "v2"))
+    assert "app:v2" in str(repository.plan(planner, status=2)[key]["Notes"])
+    repository.declare(namespace + stack)
 
     assert "value of KEY: changed" in repository.apply(repository.secrets(KEY="hunter2"))
     repository.cli("job", "stop", "-detach", f"-namespace={name}", "shop-web")

@@ -347,6 +347,9 @@ def test_drift_in_the_backup_policy_is_reported_and_corrected(
         assert (
             json.loads(recovery.read_text())["Keys"] == api.get("/v1/backup/recovery-file")["Keys"]
         )
+        # As if that run had been interrupted before it wrote the file.
+        recovery.unlink()
+        assert "Wrote" in repository.apply(f"-recovery-file={recovery}")
         directory = read_directory(str(repository.path), pytest.fail)
         corrected = change_each_field(api, directory, secrets, keys, str(recovery))
         # The bucket decides its region.

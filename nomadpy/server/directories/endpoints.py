@@ -28,7 +28,8 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import directories as methods
 from nomadpy.runtime.errors import InvalidRequestError, ValidationError
 from nomadpy.server.alerts.notifier import Notifier
-from nomadpy.server.directories.kinds import KINDS, Kind, Path, Spec, View
+from nomadpy.server.directories.base import Kind, Path, Spec, View
+from nomadpy.server.directories.kinds import KINDS
 from nomadpy.server.kernel.endpoint_base import Services, commit, written
 from nomadpy.server.organizations.job_policies.enforcement import Enforcement
 from nomadpy.server.storage.backup_policy import cluster_id

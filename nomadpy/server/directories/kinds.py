@@ -6,12 +6,11 @@ Each check calls the function that the kind's own write calls, so a plan and a w
 import re
 from collections.abc import Iterable, Sequence
 from functools import cached_property
-from typing import Any, ClassVar, NamedTuple
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from nomadpy.acl.principal import Principal
 from nomadpy.config.integrations import cluster_settings as setting_rules
 from nomadpy.feature_state.alerts import ALERT_CHANNELS
 from nomadpy.feature_state.auth_methods import acl_auth_methods, acl_binding_rules
@@ -28,7 +27,6 @@ from nomadpy.models.cluster.backups import BackupChange
 from nomadpy.models.cluster.directory import (
     HIDDEN,
     BackupSpec,
-    DeclaredObject,
     ItemsSpec,
     SettingSpec,
 )
@@ -36,7 +34,6 @@ from nomadpy.models.envelope import ALL_NAMESPACES
 from nomadpy.models.network.perimeter import TRUSTED_SETTING
 from nomadpy.models.nodes.node import NodePool
 from nomadpy.models.quotas.quota import QuotaSpec
-from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.access.access_control.policies import check_policy
 from nomadpy.server.access.access_control.roles import check_role
 from nomadpy.server.access.namespaces.endpoints import check_namespace
@@ -44,135 +41,24 @@ from nomadpy.server.access.namespaces.quotas import checked_quota
 from nomadpy.server.access.variables.endpoints import MAX_BYTES, path_error
 from nomadpy.server.access.variables.stored_items import stored_items
 from nomadpy.server.alerts.channel_rules import classify
-from nomadpy.server.alerts.notifier import Notifier
 from nomadpy.server.applications.backups.enabling import check_change
-from nomadpy.server.applications.backups.secrets import Secrets, load_secrets
 from nomadpy.server.cluster.cluster_settings.endpoints import setting_errors
-from nomadpy.server.cluster.cluster_settings.store import SettingsStore
 from nomadpy.server.cluster.nodes.pools import checked_pool
-from nomadpy.server.kernel.endpoint_base import Services
+from nomadpy.server.directories.base import AccessKind, Kind, Path, SettingsKind, Spec
 from nomadpy.server.organizations.job_policies.endpoints import checked_job_policy
-from nomadpy.server.organizations.job_policies.enforcement import Enforcement
 from nomadpy.server.organizations.login.auth_methods import checked_method
 from nomadpy.server.organizations.login.method_rules import rule_errors, with_defaults
 from nomadpy.server.storage.backup_policy import policy_of
 from nomadpy.server.workloads.runs.notices import target_of
-from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
 from nomadpy.state.schema import BUILT_IN_POOLS, CLUSTER_SETTINGS, RUN_BLOBS, RUN_SEGMENTS, RUNS
 from nomadpy.state.tables.namespaces import left_in
-
-Spec = dict[str, Any]
-Path = tuple[str, ...]
 
 _DATABASE_PATH = re.compile(r"nomad/jobs/([a-z0-9-]+)/postgres")
 _DATABASE_SETTINGS = """id state history members replication image built_image base_image packages cpu memory_mb node_pool
     backup retention_days s3_endpoint""".split()
 """The items of a database's variable that are not secret."""
 _OWN_ACCESS = "your own login may depend on it"
-
-
-class View(NamedTuple):
-    """What one plan reads from."""
-
-    state: Snapshot
-    services: Services
-    enforcement: Enforcement
-    notifier: Notifier
-    caller: Principal
-    declared: Sequence[DeclaredObject]
-
-    @property
-    def settings_store(self) -> SettingsStore:
-        """Decrypts the cluster's settings."""
-        return SettingsStore(self.services.core, self.services.keyring)
-
-    @property
-    def backup_secrets(self) -> Secrets | None:
-        """The secrets of the backup policy, if there is one."""
-        has_policy = policy_of(self.state).url
-        return load_secrets(self.settings_store, self.state) if has_policy else None
-
-
-class Kind[T: msgspec.Struct]:
-    """One kind of object, in one state."""
-
-    name: ClassVar[str]
-    row_type: type[T]
-    secrets: ClassVar[Sequence[Path]] = ()
-
-    def __init__(self, view: View) -> None:
-        self.view = view
-        self.state = view.state
-
-    @cached_property
-    def rows(self) -> dict[str, T]:
-        """The stored objects by name, with their secrets."""
-        return dict(self.read())
-
-    @cached_property
-    def declared_names(self) -> list[str]:
-        """The names that the directory declares."""
-        return [row.name for row in self.view.declared if row.kind == self.name]
-
-    def read(self) -> Iterable[tuple[str, T]]:
-        """Yield each stored object with its name."""
-        raise NotImplementedError
-
-    async def checked(self, name: str, row: T, stored: T | None) -> T:
-        """Return an object as it would be stored. Raises InvalidRequestError or ValidationError.
-
-        A secret is HIDDEN if it is neither given nor stored.
-        """
-        raise NotImplementedError
-
-    def secret_paths(self, _spec: Spec) -> Sequence[Path]:
-        """Return where an object can have secrets."""
-        return self.secrets
-
-    def identity(self, name: str) -> str:
-        """See StoredObject."""
-        return str(getattr(self.rows[name], "create_index", ""))
-
-    def modify_index(self, name: str) -> int:
-        """See StoredObject."""
-        return modify_index(self.rows[name])
-
-    def keep_reason(self, _name: str) -> str:
-        """See StoredObject."""
-        return ""
-
-    def reject(self, problems: Iterable[str]) -> None:
-        """Raise InvalidRequestError if there are problems."""
-        if text := "; ".join(problems):
-            raise InvalidRequestError(text)
-
-
-class AccessKind[T: msgspec.Struct](Kind[T]):
-    """A kind that exists only if ACLs are enabled."""
-
-    def reject(self, problems: Iterable[str]) -> None:
-        if not self.view.services.core.settings.acl_enabled:
-            problems = ["ACLs are disabled; set acl { enabled = true } on each server"]
-        super().reject(problems)
-
-    @cached_property
-    def own_rules(self) -> list[BindingRule]:
-        """The rules that may have issued the caller's token, which does not record its rule.
-
-        Only a management token can prune, and a token from a login always expires.
-        """
-        token = self.view.caller.token
-        if token is None or not token.expires_ns or not self.view.caller.rights.management:
-            return []
-        return [rule for rule in acl_binding_rules(self.state) if rule.bind_type == "management"]
-
-
-class SettingsKind[T: msgspec.Struct](Kind[T]):
-    """A kind that is stored among the cluster's settings, which have one index."""
-
-    def modify_index(self, _name: str) -> int:
-        return self.state.table_index(CLUSTER_SETTINGS.name)
 
 
 class NodePools(Kind[NodePool]):
