@@ -32,9 +32,9 @@ from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
 from nomadpy.stacks.jobs import listed_jobs, stack_name, task_names
 from nomadpy.stacks.release_files import release_variables
+from nomadpy.stacks.releases.secrets import read_secret, secret_items, store_secret
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
 from nomadpy.stacks.requests import Row, create_namespace, host_volumes, job_versions, tasks_of
-from nomadpy.stacks.secrets import read_secret, secret_items, store_secret
 
 PENDING_DIGEST = f"sha256:{'0' * 64}"
 """Stands for the digest of files that a read-only plan has not uploaded."""

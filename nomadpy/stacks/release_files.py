@@ -30,8 +30,8 @@ from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.stacks.secret_references import UNKNOWN
 from nomadpy.stacks.jobs import job_tasks
+from nomadpy.stacks.releases.secrets import read_secret, secret_items
 from nomadpy.stacks.requests import Row, job_versions, live_allocations, tasks_of
-from nomadpy.stacks.secrets import read_secret, secret_items
 
 _TEMPLATE = re.compile(r"\{\{ with nomadVar `([^`]+)` \}\}\{\{ \(index \. `([^`]+)`\)")
 _VALUE = re.compile(r"\$\{secret\.imported\.((env|entrypoint|command|healthcheck)_\w+)\}")

@@ -17,8 +17,8 @@ from nomadpy.models.jobs.preview import is_preview
 from nomadpy.models.stacks.history import MAX_RELEASES, Release, digest
 from nomadpy.models.stacks.variables import INPUTS_ITEM, inputs_path, projects_path, variables_path
 from nomadpy.stacks.deployed import StackState, read_stack
+from nomadpy.stacks.releases.secrets import secret_items, store_secret
 from nomadpy.stacks.requests import Row, job_versions
-from nomadpy.stacks.secrets import secret_items, store_secret
 
 _ITEM = INPUTS_ITEM
 _NAME = re.compile(r"[\w.\[\]-]+")

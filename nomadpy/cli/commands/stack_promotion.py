@@ -4,7 +4,7 @@ from nomadpy.api_client.errors import UsageError
 from nomadpy.cli.commands.importing import APPLYING, deploy_lock, named_stack, sources_of
 from nomadpy.cli.commands.up import MONITOR, RECONCILE, deploy, requested_watch
 from nomadpy.cli.core.command import GENERAL, VERBOSE, Call, command
-from nomadpy.cli.core.flags import Options, many, text
+from nomadpy.cli.core.flags import many, text
 from nomadpy.cli.files.variable_flags import VARIABLES
 from nomadpy.cli.progress.stacks import show_preparation, showing_deployment
 from nomadpy.local.application import application_files
@@ -91,4 +91,4 @@ def _target_call(call: Call) -> Call:
         given["context"] = call.options.text("to-context")
     if namespace := call.options.text("to-namespace"):
         given["namespace"] = namespace
-    return Call(Options(given), [])
+    return call.with_flags(given)

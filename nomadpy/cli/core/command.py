@@ -88,6 +88,10 @@ class Call:
 
         return Client(resolve_settings(self.options.given), listener=show_event)
 
+    def with_flags(self, given: dict[str, Any]) -> Call:
+        """Return the same invocation with other flags, and so with a client of its own."""
+        return Call(Options(given), self.operands)
+
     def confirm_on_terminal(self, question: str) -> None:
         """Raise CliError if a person declines. A script without a terminal is not asked."""
         is_interactive = sys.stdin.isatty() and sys.stdout.isatty()

@@ -52,7 +52,7 @@ from nomadpy.stacks.deployed import StackState, read_stack
 from nomadpy.stacks.jobs import job_tasks, task_names
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.release_files import with_release_variables
-from nomadpy.stacks.secrets import PLAIN_VALUE_ADVICE, check_references, read_secret
+from nomadpy.stacks.releases.secrets import PLAIN_VALUE_ADVICE, check_references, read_secret
 from nomadpy.stacks.selection import only
 from nomadpy.stacks.stored_inputs import read_projects
 

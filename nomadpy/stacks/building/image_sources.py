@@ -25,8 +25,8 @@ from nomadpy.stacks.building.sources import Sources
 from nomadpy.stacks.cluster import check_nodes
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks
+from nomadpy.stacks.releases.secrets import reject_references
 from nomadpy.stacks.requests import create_namespace
-from nomadpy.stacks.secrets import reject_references
 
 Provide = Callable[[ImageSource], str]
 

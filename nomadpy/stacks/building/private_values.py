@@ -12,7 +12,7 @@ from nomadpy.importers.stack_storage import PrivateValues
 from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.release_files import values_path
-from nomadpy.stacks.secrets import read_secret
+from nomadpy.stacks.releases.secrets import read_secret
 
 _ANY_RELEASE = f"/~{'0' * 12}"
 _UNREACHABLE_INDEX = 2**53

@@ -16,7 +16,7 @@ from nomadpy.models.stacks.secret_references import UNKNOWN, references_in
 from nomadpy.runtime.printable import in_sentence, one_line
 from nomadpy.stacks.deployed import StackState
 from nomadpy.stacks.jobs import job_tasks, task_names
-from nomadpy.stacks.secrets import secret_items
+from nomadpy.stacks.releases.secrets import secret_items
 lazy from nomadpy.postgres import access, lifecycle, record, urls
 lazy from nomadpy.postgres.changes import Changes
 lazy from nomadpy.postgres.sessions import member_runner

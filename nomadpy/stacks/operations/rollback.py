@@ -31,9 +31,9 @@ from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.status import require_history, without_job_versions
 from nomadpy.stacks.plan import Scope, StackPlan, plan_stack
 from nomadpy.stacks.release_files import edited_variables, imported_paths
+from nomadpy.stacks.releases.secrets import read_secret
 from nomadpy.stacks.releases.submission import admit
 from nomadpy.stacks.requests import Row, live_allocations, tasks_of
-from nomadpy.stacks.secrets import read_secret
 from nomadpy.stacks.selection import dependencies, job_of_service
 
 
