@@ -3,13 +3,16 @@
 Libraries quote URLs and responses in their errors, so a failure is reported only as a known phrase or a status code.
 """
 
+import contextlib
 import io
 import ipaddress
 import logging
 import os
 import re
+import socket
 import ssl
 import sys
+import threading
 from typing import Any
 
 import requests
@@ -20,9 +23,13 @@ from nomadpy.models.cluster.alerts import Delivery, Reach
 from nomadpy.models.network.addresses import destination_of
 from nomadpy.runtime.network.http_proxy import proxy_for, through
 from nomadpy.runtime.network.requests_proxy import ProxyAdapter
-from nomadpy.subprocesses.serving import serve
+from nomadpy.subprocesses.serving import serve, serve_concurrently
 
 TIMEOUT_S = 10
+MAX_REQUEST_S = 25
+"""How long a receiver can take in all, if it responds a little at a time."""
+CONCURRENT = "concurrent"
+"""The argument for a process that sends many HTTP requests at a time."""
 BLOCKED = "this channel can reach only public addresses outside the cluster that the namespace's tasks can reach; ask an operator to add it with a management token"
 _REASONS = {
     "ProxyError": "the HTTP proxy failed",
@@ -35,6 +42,8 @@ _REASONS = {
     "Connection reset|Connection aborted|unexpectedly closed": "the receiver closed the connection",
 }
 _GLOBAL_UNICAST = ipaddress.ip_network("2000::/3")
+_CONNECTING = ("socket.connect", "socket.sendto")
+_ENVIRONMENT_LOCK = threading.Lock()
 _VERBATIM = (
     "NotifyEmail",
     "NotifyJSON",
@@ -69,17 +78,19 @@ def inert(text: str) -> str:
 
 
 class _Worker:
-    def __init__(self) -> None:
+    """Makes one delivery at a time, for which Apprise may start threads."""
+
+    def __init__(self, environment: dict[str, str]) -> None:
         self._reach: Reach | None = None
         self._was_blocked = False
         self._proxy: str | None = None
-        self._environment = {**os.environ, "NETRC": os.devnull}
+        self._environment = {**environment, "NETRC": os.devnull}
         if bundle := ssl.get_default_verify_paths().cafile:
             self._environment["REQUESTS_CA_BUNDLE"] = bundle
 
     def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Check each connection as it is made, which covers redirects and DNS answers that change."""
-        if self._reach is not None and event in ("socket.connect", "socket.sendto"):
+        if self._reach is not None and event in _CONNECTING:
             address = arguments[1]
             if not (
                 isinstance(address, tuple) and is_reachable(address[0], self._reach)
@@ -96,8 +107,11 @@ class _Worker:
         """Return an error or ""."""
         self._reach, self._was_blocked = delivery.reach, False
         self._proxy = None
-        os.environ.clear()
-        os.environ.update(self._environment | delivery.environment)
+        # The concurrent deliveries of one process all have the same variables.
+        with _ENVIRONMENT_LOCK:
+            if os.environ != (environment := self._environment | delivery.environment):
+                os.environ.clear()
+                os.environ.update(environment)
         try:
             error = _request(delivery) if delivery.action in ("get", "post") else _notify(delivery)
         except Exception as cause:  # noqa: BLE001 - plugins can raise anything
@@ -105,6 +119,48 @@ class _Worker:
         if error and self._was_blocked:
             return BLOCKED
         return f"{error} (sent{through(self._proxy)})" if error and self._proxy else error
+
+
+class _ConcurrentWorker:
+    """Makes HTTP requests, each entirely in one thread. No other thread can connect."""
+
+    def __init__(self, environment: dict[str, str]) -> None:
+        self._environment = environment
+        self._threads: dict[int, tuple[_Worker, contextlib.ExitStack]] = {}
+
+    def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """See _Worker."""
+        if event not in _CONNECTING:
+            return
+        if threading.get_ident() not in self._threads:
+            raise PermissionError(BLOCKED)
+        worker, connections = self._threads[threading.get_ident()]
+        worker.audit(event, arguments)
+        # TLS takes over the original socket.
+        connections.callback(_shut_down, connections.enter_context(arguments[0].dup()))
+
+    def choose_proxy(self, url: str) -> str | None:
+        """See _Worker."""
+        worker, _ = self._threads[threading.get_ident()]
+        return worker.choose_proxy(url)
+
+    def deliver(self, delivery: Delivery) -> str:
+        """See _Worker. The process is not killed for one slow receiver, so this ends its connections instead."""
+        worker = _Worker(self._environment)
+        with contextlib.ExitStack() as connections:
+            self._threads[threading.get_ident()] = (worker, connections)
+            timer = threading.Timer(MAX_REQUEST_S, connections.close)
+            timer.start()
+            error = worker.deliver(delivery)
+            has_timed_out = timer.finished.is_set()
+            timer.cancel()
+            del self._threads[threading.get_ident()]
+        return "timed out" if has_timed_out else error
+
+
+def _shut_down(connection: socket.socket) -> None:
+    with contextlib.suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)
 
 
 def _is_own(host: str) -> bool:
@@ -177,8 +233,12 @@ def _reason(details: str) -> str:
 
 
 if __name__ == "__main__":
-    _worker = _Worker()
+    _kind = _ConcurrentWorker if CONCURRENT in sys.argv else _Worker
+    _worker: _Worker | _ConcurrentWorker = _kind(dict(os.environ))
     sys.addaudithook(_worker.audit)
     # Apprise's plugins create their own sessions.
     vars(requests.sessions)["HTTPAdapter"] = lambda: ProxyAdapter(_worker.choose_proxy)
-    serve(Delivery, _worker.deliver, max_memory=1 << 30, no_memory="the response is too large")
+    if CONCURRENT in sys.argv:
+        serve_concurrently(Delivery, _worker.deliver, max_memory=2 << 30)
+    else:
+        serve(Delivery, _worker.deliver, max_memory=1 << 30, no_memory="the response is too large")

@@ -44,7 +44,7 @@ class WorkerPool[R]:
         self._max_s = max_s
         self._idle_s = idle_s
         self._max_bytes = max_bytes
-        self._idle: list[_Worker] = []
+        self._idle: list[WorkerProcess] = []
         self._slots = asyncio.Semaphore(processes)
 
     async def request(self, request: object) -> R:
@@ -54,18 +54,14 @@ class WorkerPool[R]:
                 # It may have exited while idle.
                 with contextlib.suppress(WorkerEndedError):
                     return await self._send_request(self._idle.pop(), request)
-            try:
-                worker = await _start_worker(self._module)
-            except (OSError, EOFError, TimeoutError) as cause:
-                raise WorkerStartError(repr(cause)) from cause
-            return await self._send_request(worker, request)
+            return await self._send_request(await start_worker(self._module), request)
 
     async def close(self) -> None:
         """Stop the idle workers."""
         while self._idle:
             await self._idle.pop().end()
 
-    async def _send_request(self, worker: _Worker, request: object) -> R:
+    async def _send_request(self, worker: WorkerProcess, request: object) -> R:
         worker.stay()
         try:
             async with asyncio.timeout(self._max_s):
@@ -85,7 +81,9 @@ class WorkerPool[R]:
         return msgspec.msgpack.decode(response, type=self._reply)
 
 
-class _Worker:
+class WorkerProcess:
+    """A running worker. Its methods raise OSError or EOFError if it has exited."""
+
     def __init__(self, process: Process) -> None:
         self._process = process
         self._leaving: asyncio.TimerHandle | None = None
@@ -96,17 +94,28 @@ class _Worker:
         await self._process.stdout.readexactly(4)
 
     async def request(self, request: object, max_bytes: int) -> bytes:
-        """Raises OSError or EOFError if the worker has exited."""
-        pipe, responses = self._process.stdin, self._process.stdout
-        assert pipe is not None
-        assert responses is not None
+        """Send a request, and return the response."""
+        await self.send(request)
+        return await self.receive(await self.receive_size(max_bytes))
+
+    async def send(self, request: object) -> None:
+        """Send a request."""
+        assert self._process.stdin is not None
         data = msgspec.msgpack.encode(request)
-        pipe.write(len(data).to_bytes(4, "big") + data)
-        await pipe.drain()
-        size = int.from_bytes(await responses.readexactly(4), "big")
+        self._process.stdin.write(len(data).to_bytes(4, "big") + data)
+        await self._process.stdin.drain()
+
+    async def receive_size(self, max_bytes: int) -> int:
+        """Wait for the next response, and return its size."""
+        size = int.from_bytes(await self.receive(4), "big")
         if size > max_bytes:
             raise EOFError("the response is too large")
-        return await responses.readexactly(size)
+        return size
+
+    async def receive(self, size: int) -> bytes:
+        """Read a response of a known size."""
+        assert self._process.stdout is not None
+        return await self._process.stdout.readexactly(size)
 
     def stay(self) -> None:
         """Cancel the idle timeout."""
@@ -114,7 +123,7 @@ class _Worker:
             self._leaving.cancel()
             self._leaving = None
 
-    def leave_after(self, idle_s: float, idle: list[_Worker]) -> None:
+    def leave_after(self, idle_s: float, idle: list[WorkerProcess]) -> None:
         """Start the idle timeout."""
 
         def leave() -> None:
@@ -135,20 +144,35 @@ class _Worker:
         await self._process.wait()
 
 
-async def _start_worker(module: str) -> _Worker:
-    """Start a worker and wait until it is ready. Raises OSError, EOFError, TimeoutError."""
+async def start_worker(module: str, *arguments: str) -> WorkerProcess:
+    """Start a worker and wait until it is ready. Raises WorkerStartError."""
+    try:
+        return await _start(module, arguments)
+    except (OSError, EOFError, TimeoutError) as cause:
+        raise WorkerStartError(repr(cause)) from cause
+
+
+async def _start(module: str, arguments: tuple[str, ...]) -> WorkerProcess:
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
         module,
+        *arguments,
         stdin=PIPE,
         stdout=PIPE,
         stderr=DEVNULL,
         cwd="/",
-        env={"PATH": os.defpath, "PYTHONPATH": _HOME, "PYTHONSAFEPATH": "1", "TZ": "UTC"},
+        # An arena for each thread would use up the limit on its address space.
+        env={
+            "PATH": os.defpath,
+            "PYTHONPATH": _HOME,
+            "PYTHONSAFEPATH": "1",
+            "TZ": "UTC",
+            "MALLOC_ARENA_MAX": "1",
+        },
         start_new_session=True,
     )
-    worker = _Worker(process)
+    worker = WorkerProcess(process)
     try:
         async with asyncio.timeout(START_S):
             await worker.until_ready()

@@ -6,11 +6,14 @@ Each message is a four-byte length followed by MessagePack. An initial empty res
 import resource
 import signal
 import sys
+import threading
 from collections.abc import Callable
 
 import msgspec
 
 from nomadpy.runtime import libc
+
+_STACK_BYTES = 512 << 10
 
 
 def serve[Q, R](
@@ -33,6 +36,28 @@ def serve[Q, R](
         _send(data)
         if data is last:
             return
+
+
+def serve_concurrently[Q, R](
+    request: type[Q], answer: Callable[[Q], R], *, max_memory: int
+) -> None:
+    """Like `serve`, with a thread for each request. Requests and responses are pairs of a number and a value."""
+    libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
+    _limit_memory(max_memory)
+    threading.stack_size(_STACK_BYTES)
+    sending = threading.Lock()
+
+    def respond(number: int, value: Q) -> None:
+        data = msgspec.msgpack.encode((number, answer(value)))
+        with sending:
+            _send(data)
+
+    read = sys.stdin.buffer.read
+    decode = msgspec.msgpack.Decoder(tuple[int, request]).decode  # type: ignore[valid-type]
+    _send(b"")
+    while len(size := read(4)) == 4:
+        arguments = decode(read(int.from_bytes(size, "big")))
+        threading.Thread(target=respond, args=arguments, daemon=True).start()
 
 
 def _send(data: bytes) -> None:

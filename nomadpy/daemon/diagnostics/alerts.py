@@ -15,12 +15,17 @@ from nomadpy.rpc.dispatch import CallContext
 from nomadpy.runtime.clock import Clock
 from nomadpy.runtime.network.http_proxy import ProxyRule
 from nomadpy.subprocesses.pool import WorkerEndedError, WorkerPool, WorkerStartError
+from nomadpy.subprocesses.shared_worker import SharedWorker
 
 if TYPE_CHECKING:
     from nomadpy.agent.agent import Agent
     from nomadpy.agent.resources.disk_usage import VolumeUsage
 
 DELIVERY_TIMEOUT_S = 30.0
+MAX_RESULTS_IN_FLIGHT = 400
+"""Each needs two file descriptors, of the 1,024 that a process usually has."""
+_NOTIFICATIONS = "nomadpy.subprocesses.notifications"
+_IDLE_S = 90.0
 _RESCAN_S = 3.0
 _NAMED_USERS = 3
 _MIN_NAMED_BYTES = 10 << 20
@@ -165,28 +170,32 @@ def _unreachable(subnets: Sequence[str]) -> tuple[str, ...]:
 
 
 class WorkerSender:
-    """Starts workers on demand. Teams' channels have their own, so they cannot delay the operators' messages."""
+    """Starts workers on demand. Teams' channels and the results of runs have their own, so they delay no other messages."""
 
     def __init__(self) -> None:
-        self._trusted, self._restricted = (
-            WorkerPool(
-                "nomadpy.subprocesses.notifications",
-                str,
-                processes=3,
-                max_s=DELIVERY_TIMEOUT_S,
-                idle_s=90,
+        self._workers: dict[tuple[bool, bool], WorkerPool[str] | SharedWorker[str]] = {}
+        """By whether their deliveries are restricted, and whether they are results."""
+        for is_restricted in (False, True):
+            self._workers[is_restricted, False] = WorkerPool(
+                _NOTIFICATIONS, str, processes=3, max_s=DELIVERY_TIMEOUT_S, idle_s=_IDLE_S
             )
-            for _ in range(2)
-        )
+            self._workers[is_restricted, True] = SharedWorker(
+                _NOTIFICATIONS,
+                "concurrent",
+                reply=str,
+                requests=MAX_RESULTS_IN_FLIGHT,
+                max_s=DELIVERY_TIMEOUT_S,
+                idle_s=_IDLE_S,
+            )
 
     async def send(self, delivery: Delivery) -> str:
         """Return an error or ""."""
+        is_restricted = delivery.reach is not None
+        # A proxy would hide the real destination from the address check.
+        if not is_restricted:
+            delivery = replace(delivery, environment=ProxyRule.from_environment().variables())
         try:
-            if delivery.reach is not None:
-                # A proxy would hide the real destination from the address check.
-                return await self._restricted.request(delivery)
-            proxies = ProxyRule.from_environment().variables()
-            return await self._trusted.request(replace(delivery, environment=proxies))
+            return await self._workers[is_restricted, delivery.is_result].request(delivery)
         except TimeoutError:
             return "timed out"
         except WorkerEndedError, WorkerStartError:
@@ -194,5 +203,5 @@ class WorkerSender:
 
     async def close(self) -> None:
         """Stop the idle workers."""
-        await self._trusted.close()
-        await self._restricted.close()
+        for worker in self._workers.values():
+            await worker.close()

@@ -48,6 +48,7 @@ KINDS = {
     "deployment-failed": "namespace:read-job",
     "job-failed-over": "namespace:read-job",
     "job-avoids-node": "namespace:read-job",
+    "worker-replaced": "namespace:read-job",
     "job-unhealthy": "namespace:read-job",
     "periodic-run-missed": "namespace:read-job",
     "results-deleted-early": "namespace:read-job",
@@ -314,6 +315,8 @@ class Delivery(Call, frozen=True, kw_only=True):
     reach: Reach | None = None
     environment: dict[str, str] = always(dict)
     headers: dict[str, str] = always(dict)
+    is_result: bool = False
+    """Whether it is the notice of a run's result. Many of those are sent at a time."""
 
     def __repr__(self) -> str:
         """Omit the URL."""

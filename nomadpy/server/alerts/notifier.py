@@ -40,7 +40,7 @@ from nomadpy.server.kernel.leader.duty_activity import counted
 from nomadpy.server.workloads.runs.notices import result_notice, sample_notice
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.table import select, values
-from nomadpy.state.schema import RUNS
+from nomadpy.state.schema import RUN_NOTICES, RUNS
 from nomadpy.state.tables import restore_mode, run_notices
 
 log = logs.get(__name__)
@@ -49,8 +49,13 @@ PAUSE_S = 1.0
 """Between messages, because chat services allow about one per second."""
 FIRST_RETRY_S = 5.0
 MAX_RETRY_S = 120.0
-RESULTS_AT_ONCE = 50
+RESULTS_AT_ONCE = 100
 """The number of run results sent per log entry, which is also the most that a leader change repeats."""
+MAX_SENDERS = 25
+"""How many results a channel gets at a time."""
+_ALL_SENDERS = 200
+"""Busy channels divide this many senders, which leaves the notification process room for channels that become busy."""
+_SENDERS_AFTER_FAILURE = 4
 REPEAT_S = 60.0
 """The interval of heartbeats, and of repeating alerts to Alertmanager."""
 
@@ -176,19 +181,33 @@ class Notifier(Duty):
         return error
 
     @counted
-    async def _deliver_results(self, channel: StoredChannel, runs: list[Run]) -> RunNoticesSent:
-        """Send results until one fails, and record the outcome. Raises NomadError without a quorum."""
+    async def _deliver_results(self, channel: StoredChannel, runs: list[Run], senders: int) -> bool:
+        """Send results until one fails, and record the outcome. Returns whether any was delivered. Raises NomadError."""
         core = self._core
         await core.raft.read_index()
-        outcome = RunNoticesSent(channel=channel.key)
-        for run in runs:
-            build = functools.partial(result_notice, run=run, now_ns=core.clock.now_ns())
-            if error := await self._attempt(channel, build):
-                outcome = replace(outcome, failed=run.id, error=error)
-                break
-            outcome.delivered.append(run.id)
-        await core.propose(outcome)
-        return outcome
+        unsent = iter(runs)
+        delivered: list[str] = []
+        errors: dict[str, str] = {}
+
+        async def send_next() -> None:
+            while not errors and (run := next(unsent, None)):
+                build = functools.partial(result_notice, run=run, now_ns=core.clock.now_ns())
+                if error := await self._attempt(channel, build):
+                    errors[run.id] = error
+                else:
+                    delivered.append(run.id)
+
+        async with asyncio.TaskGroup() as group:
+            for _ in runs[:senders]:
+                group.create_task(send_next(), name="result notices")
+        outcomes = [
+            RunNoticesSent(channel=channel.key, failed=run_id, error=error)
+            for run_id, error in errors.items()
+        ]
+        first, *rest = outcomes or [RunNoticesSent(channel=channel.key)]
+        for outcome in (replace(first, delivered=delivered), *rest):
+            await core.propose(outcome)
+        return bool(delivered)
 
     async def _serve_results(self, key: ScopedName) -> None:
         failures = 0
@@ -198,13 +217,21 @@ class Notifier(Duty):
                 await asyncio.sleep(PAUSE_S)
                 continue
             try:
-                outcome = await self._deliver_results(channel, runs)
-                failures = 0 if outcome.delivered else failures + 1
+                senders = self._senders(failures)
+                failures = (
+                    0 if await self._deliver_results(channel, runs, senders) else failures + 1
+                )
             except NomadError as error:
                 log.warning("failed to record the delivery of run results", error=error.message)
                 failures += 1
             if failures:
                 await asyncio.sleep(doubled(FIRST_RETRY_S, MAX_RETRY_S, failures - 1))
+
+    def _senders(self, failures: int) -> int:
+        """Return how many results a channel gets at a time."""
+        busy = sum(1 for _ in self._core.snapshot().tables[RUN_NOTICES.name].index_keys("channel"))
+        most = _SENDERS_AFTER_FAILURE if failures else MAX_SENDERS
+        return max(1, min(most, _ALL_SENDERS // max(busy, 1)))
 
     def _next_results(self, key: ScopedName) -> list[Run]:
         state = self._core.snapshot()

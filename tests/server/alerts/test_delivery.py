@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from nomadpy.daemon.diagnostics.alerts import WorkerSender
 from nomadpy.demo.client import until
-from nomadpy.models.cluster.alerts import AlertChannelSpec, Notice, Reach
+from nomadpy.models.cluster.alerts import AlertChannelSpec, Delivery, Notice, Reach
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.alerts.channel_rules import TYPES, classify
 from nomadpy.server.alerts.messages import delivery_for
@@ -247,3 +247,26 @@ def test_promtool_passes_the_tests_of_the_alert_rules():
         text=True,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.real_time
+async def test_results_are_sent_at_the_same_time_and_keep_their_own_limits():
+    count = 30
+    everyone = asyncio.Barrier(count)
+
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        await everyone.wait()
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.close()
+
+    sender = WorkerSender()
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        allowed = Delivery(action="post", url=url, is_result=True)
+        restricted = replace(allowed, reach=Reach(allowed=("0.0.0.0/0",)))
+        try:
+            errors = await asyncio.gather(*map(sender.send, [allowed, restricted] * count))
+        finally:
+            await sender.close()
+    assert errors == ["", BLOCKED] * count

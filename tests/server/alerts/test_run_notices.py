@@ -8,7 +8,7 @@ import pytest
 
 from nomadpy.runtime.errors import DefiniteError
 from tests.support.server.alert_world import Outbox, alerts
-from tests.support.server.run_world import finish, pass_retention_time, submit, work
+from tests.support.server.run_world import canceled, finish, pass_retention_time, submit, work
 from tests.support.server.server_world import SECOND, running
 
 KEY = b"k" * 32
@@ -88,3 +88,18 @@ async def test_a_channel_needs_a_namespace_and_a_secret_and_a_job_cannot_name_a_
         ):
             with pytest.raises(DefiniteError, match=message):
                 await request
+
+
+async def test_a_slow_receiver_gets_many_notices_at_a_time(receiver):
+    class Slow(Outbox):
+        async def send(self, delivery):
+            await asyncio.sleep(5)
+            return await super().send(delivery)
+
+    async with running() as world:
+        outbox = Slow(world, receiver)
+        await world.register(work(RunPolicy={"Notify": "app"}))
+        for _ in range(40):
+            await canceled(world)
+        await outbox.add_channel("app", "default", **CHANNEL)
+        await world.until(lambda: len(outbox.events("app")) == 40, seconds=15)

@@ -31,7 +31,7 @@ def result_notice(target: str, run: Run, now_ns: int) -> Delivery:
     """Return the notice of a result. It has no task output, which the receiver reads with its own token."""
     omitted = run.instances_omitted + len(run.instances)
     event = {"Type": "run.finished", "Run": replace(run, instances=(), instances_omitted=omitted)}
-    return _signed(target, run.id, event, now_ns)
+    return replace(_signed(target, run.id, event, now_ns), is_result=True)
 
 
 def sample_notice(target: str, now_ns: int) -> Delivery:
