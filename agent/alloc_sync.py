@@ -161,7 +161,7 @@ class AllocSync:
         self.outbox = Outbox(caller, proof, Backoff(context.entropy, first_s=1.0))
         self.restored = asyncio.Event()
         reads = PeerReads(caller, lambda: (proof().node_id, proof().secret_id))
-        self.chains = PredecessorChains(self.runners, reads, context.entropy)
+        self.chains = PredecessorChains(self.runners, reads, context.entropy, context.node)
         self._context = context
         self._caller = caller
         self._proof = proof
@@ -417,7 +417,7 @@ class AllocSync:
             if other.id == alloc.id or runner.is_terminal:
                 continue
             if runner.is_ending and (
-                other.id in follows
+                (other.id in follows and not self._overlaps(alloc, other))
                 or clash(other, alloc)
                 or waits_for_volume(alloc, other, successor.handover.predecessors)
             ):
@@ -425,6 +425,9 @@ class AllocSync:
             elif other.id in follows:
                 alive.append(other.id)
         return alive
+
+    def _overlaps(self, alloc: Allocation, other: Allocation) -> bool:
+        return other.id == alloc.previous_allocation and self.chains.can_overlap(other)
 
     # -- leases -----------------------------------------------------------------------------------
 

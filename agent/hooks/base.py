@@ -159,6 +159,11 @@ class HookedTask(Protocol):
         ...
 
     @property
+    def restarts_as_failed(self) -> bool:
+        """In `before_stop`: whether it is restarted because it does not work."""
+        ...
+
+    @property
     def exit_result(self) -> ExitResult | None:
         """In `stop`: how the task exited, or None if its driver did not report that."""
         ...

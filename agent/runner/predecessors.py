@@ -1,7 +1,7 @@
 """Wait for an allocation's predecessors on any node, and keep their disks for it. The rules are in models/allocations/handover.py."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -9,6 +9,7 @@ from nomadpy.agent.runner.alloc_runner import AllocRunner
 from nomadpy.agent.servers.peer_reads import PeerReads
 from nomadpy.models.allocations import handover
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.nodes.node import Node
 from nomadpy.runtime import logs
 from nomadpy.runtime.backoff import Backoff
 from nomadpy.runtime.entropy import Entropy
@@ -21,8 +22,13 @@ class PredecessorChains:
     """Follows the links between allocations, through this node's runners and the servers."""
 
     def __init__(
-        self, runners: Mapping[str, AllocRunner], reads: PeerReads, entropy: Entropy
+        self,
+        runners: Mapping[str, AllocRunner],
+        reads: PeerReads,
+        entropy: Entropy,
+        node: Callable[[], Node],
     ) -> None:
+        self._node = node
         self._runners = runners
         self._reads = reads
         self._entropy = entropy
@@ -33,14 +39,27 @@ class PredecessorChains:
         previous_id = runner.alloc.previous_allocation
         while previous_id:
             local = self._runners.get(previous_id)
-            previous = await (
-                _wait_local(local) if local else self._wait_remote(runner, previous_id)
-            )
+            if local is None:
+                previous = await self._wait_remote(runner, previous_id)
+            else:
+                previous = await _wait_local(local, waits=not self.can_overlap(local.alloc))
             if previous is None:
                 break
             chain.append(previous)
             previous_id = "" if handover.has_started(previous) else previous.previous_allocation
         return chain
+
+    def can_overlap(self, previous: Allocation) -> bool:
+        """Whether an allocation on this node can finish its work while its replacement starts."""
+        if not handover.can_overlap(previous):
+            return False
+        node = self._node()
+        if node.node_resources is None:
+            return False
+        reserved_mb = node.reserved_resources.memory.memory_mb if node.reserved_resources else 0
+        # The scheduler no longer counts the memory of a stopping allocation.
+        allocs = (runner.alloc for runner in self._runners.values() if not runner.is_terminal)
+        return sum(map(_memory_mb, allocs)) <= node.node_resources.memory.memory_mb - reserved_mb
 
     async def _wait_remote(self, runner: AllocRunner, previous_id: str) -> Allocation | None:
         backoff = Backoff(self._entropy, first_s=0.5, most_s=5.0)
@@ -85,8 +104,13 @@ class PredecessorChains:
         return alloc.id in chain and handover.is_awaited(chain[alloc.id], chain.get, now_ns)
 
 
-async def _wait_local(runner: AllocRunner) -> Allocation:
-    if runner.is_ending:
+def _memory_mb(alloc: Allocation) -> int:
+    tasks = (alloc.allocated_resources.tasks if alloc.allocated_resources else None) or {}
+    return sum(task.memory.memory_mb for task in tasks.values())
+
+
+async def _wait_local(runner: AllocRunner, *, waits: bool) -> Allocation:
+    if waits and runner.is_ending:
         await runner.finished.wait()
     status = runner.client_update()
     return msgspec.structs.replace(

@@ -155,6 +155,11 @@ class TaskMachine:
         return self._restart is not None and self._restart.by_user
 
     @property
+    def restarts_as_failed(self) -> bool:
+        """Whether the task is being stopped for a restart because it does not work."""
+        return self._restart is not None and self._restart.failed
+
+    @property
     def restarts_gracefully(self) -> bool:
         """Whether the task is being stopped for a restart, although it works."""
         return self._kill is None and self._restart is not None and not self._restart.failed

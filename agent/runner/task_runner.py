@@ -606,6 +606,7 @@ class TaskRunner:
 
     async def _before_stop(self) -> None:
         self._setup.restarts_for_user = self.machine.restarts_for_user
+        self._setup.restarts_as_failed = self.machine.restarts_as_failed
         await self._setup.hooks.before_stop()
         if self.machine.restarts_gracefully:
             self._spawn("requests", self._finish_requests, _ignore_error)

@@ -88,6 +88,7 @@ class TaskSetup:
         self.network: DriverNetwork | None = None
         self.started_at = ZERO_TIME
         self.restarts_for_user = False
+        self.restarts_as_failed = False
         self.exit_result: ExitResult | None = None
         self.updates = ChangeNotifier()
         self._shared = shared

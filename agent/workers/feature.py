@@ -24,5 +24,7 @@ def register(
         return HttpExchange(task, files, link.token_for(task.alloc.id), inside, agent.entropy)
 
     points = agent.extension_points
-    points.hooks.task_inputs.append(WorkerHook(link, open_exchange or over_http))
+    hook = WorkerHook(link, open_exchange or over_http)
+    points.hooks.task_inputs.append(hook)
+    points.endpoints.append(hook.serve)
     points.tasks_after_registration["worker-reports"] = link.run

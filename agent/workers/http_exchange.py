@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
+from functools import cached_property, partial
 
 import aiohttp
+import psutil
 from msgspec.structs import replace
 from yarl import URL
 
@@ -13,13 +15,20 @@ from nomadpy.agent.hooks.base import HookedTask
 from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.workers.address import Address, addresses_of
-from nomadpy.agent.workers.exchange import BrokenError, UnsentError, settings_of
-from nomadpy.agent.workers.request import request_for
-from nomadpy.agent.workers.response import ends_at_close, read_outcome
+from nomadpy.agent.workers.exchange import BrokenError, OnOutput, Reply, UnsentError, settings_of
+from nomadpy.agent.workers.request import batch_request, request_for
+from nomadpy.agent.workers.response import (
+    ends_at_close,
+    outcome_of,
+    read_batch,
+    read_outcome,
+    shared_by,
+)
 from nomadpy.models.calls.runs import Assignment
 from nomadpy.models.images import Blob
+from nomadpy.models.jobs import workers as protocol
 from nomadpy.models.jobs.run_files import RunFile
-from nomadpy.models.jobs.workers import RUN_HEADER, TOKEN_HEADER, Outcome
+from nomadpy.models.jobs.workers import Outcome
 from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 
@@ -27,6 +36,9 @@ PROBE_TIMEOUT_S = 5.0
 KEEPALIVE_S = 1.0
 """Shorter than that of common servers, because a connection that one closes as a run is sent looks like a crash."""
 SURVIVAL_TIMEOUT_S = 2.0
+_PROMPT_S = 1.0
+MAX_HEADERS = 1000
+MAX_HEADER_BYTES = 64 << 10
 _RECONNECT_S = 0.05
 
 
@@ -41,13 +53,18 @@ class HttpExchange:
         inside: Callable[[str], str],
         entropy: Entropy,
     ) -> None:
+        self.keeps_results = False
+        self._recorded: list[str] = []
         self._task = task
         self._files = files
         self._token = token
         self._inside = inside
         self._entropy = entropy
         self._address = Address("", 0)
-        self._session = aiohttp.ClientSession(
+
+    @cached_property
+    def _session(self) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(
                 limit=0, keepalive_timeout=KEEPALIVE_S, socket_factory=self._socket
             ),
@@ -55,11 +72,14 @@ class HttpExchange:
             timeout=aiohttp.ClientTimeout(sock_connect=PROBE_TIMEOUT_S),
             auto_decompress=False,
             headers={"Accept-Encoding": "identity"},
+            max_field_size=MAX_HEADER_BYTES,
+            max_headers=MAX_HEADERS,
         )
 
     async def close(self) -> None:
         """See Exchange."""
-        await self._session.close()
+        if "_session" in vars(self):
+            await self._session.close()
 
     async def probe(self) -> str:
         """See Exchange. Any status but 503 will do, since a worker need only handle POST."""
@@ -78,9 +98,33 @@ class HttpExchange:
 
     async def _status(self) -> int:
         async with self._session.get(
-            self._url({}), headers={TOKEN_HEADER: self._token}, allow_redirects=False
+            self._url({}), headers=self._headers(), allow_redirects=False
         ) as response:
+            self.keeps_results = protocol.KEEPS_RESULTS_HEADER in response.headers
             return response.status
+
+    async def is_frozen(self) -> bool:
+        """See Exchange. Native code can keep a Python process from responding, but it uses CPU time."""
+        if not self.keeps_results:
+            return False
+        try:
+            async with asyncio.timeout(_PROMPT_S):
+                await self._status()
+        except TimeoutError:
+            before_s = await self._cpu_time_s()
+            is_silent = bool(await self.probe())
+            return is_silent and before_s is not None and await self._cpu_time_s() == before_s
+        except aiohttp.ClientError, OSError:
+            pass
+        return False
+
+    async def _cpu_time_s(self) -> float | None:
+        """Return what the task's processes have used, or None if that is unknown."""
+        try:
+            pids = await self._task.process_ids()
+            return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids) if pids else None
+        except psutil.Error, NomadError:
+            return None
 
     async def _is_alive(self) -> bool:
         """Whether the task still serves requests. One that accepts a connection without responding is busy."""
@@ -106,31 +150,87 @@ class HttpExchange:
                 return f"failed to download its inputs: {error.message}"
         return ""
 
-    async def send(self, assignment: Assignment) -> Outcome:
+    async def send(self, assignments: list[Assignment], on_output: OnOutput) -> Reply:
         """See Exchange."""
         namespace = self._task.alloc.namespace
-        images = self._files.images
-        request = request_for(
-            assignment, lambda blob: images.blobs.read(namespace, blob), self._entropy
-        )
-        headers = request.headers | {RUN_HEADER: assignment.run_id, TOKEN_HEADER: self._token}
+        read = partial(self._files.images.blobs.read, namespace)
+        first = assignments[0]
+        is_batch = len(assignments) > 1 or settings_of(self._task).batch_size > 0
+        if is_batch:
+            request = batch_request(assignments, read, self._entropy)
+        else:
+            request = request_for(first, read, self._entropy)
+        headers = request.headers | self._headers(None if is_batch else first)
+        was_sent = False
         try:
             async with self._session.post(
                 self._url(request.query), data=request.body, headers=headers, allow_redirects=False
             ) as response:
-                outcome = await read_outcome(
-                    assignment, self._task.task.name, response, lambda: images.staging(namespace)
-                )
+                was_sent = True
+                if is_batch or protocol.RESULT_FOLLOWS_HEADER not in response.headers:
+                    return await self._reply(assignments, response, on_output, is_batch=is_batch)
+                async for chunk in response.content.iter_any():
+                    on_output(chunk)
+            async with self._session.get(
+                self._url({}), headers=self._headers(first), allow_redirects=False
+            ) as response:
+                return await self._reply(assignments, response, lambda _: None, is_batch=False)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            if was_sent:
+                raise BrokenError("the worker exited") from error
             raise UnsentError from error
         except aiohttp.ClientResponseError as error:
-            raise BrokenError("the worker sent something other than HTTP") from error
+            if not _has_too_many_headers(error):
+                raise BrokenError("the worker sent something other than HTTP") from error
+            reason = f"its response has more than {MAX_HEADERS} headers, or one above {MAX_HEADER_BYTES >> 10} KiB"
+            return Reply(shared_by(assignments, outcome_of(first, "rejected", reason)))
         except (aiohttp.ClientError, OSError) as error:
             raise BrokenError("the worker exited or closed the connection") from error
+
+    async def _reply(
+        self,
+        assignments: list[Assignment],
+        response: aiohttp.ClientResponse,
+        on_output: OnOutput,
+        *,
+        is_batch: bool,
+    ) -> Reply:
+        name = self._task.task.name
+        staging = partial(self._files.images.staging, self._task.alloc.namespace)
+        if is_batch:
+            outcomes = await read_batch(assignments, name, response, staging)
+        else:
+            outcomes = [await read_outcome(assignments[0], name, response, staging, on_output)]
         # A crash closes the connection too, and would pass for the end of such a response.
-        if outcome.ending == "succeeded" and ends_at_close(response) and not await self._is_alive():
+        may_be_cut = is_batch or outcomes[0].ending == "succeeded"
+        if may_be_cut and ends_at_close(response) and not await self._is_alive():
             raise BrokenError("the worker exited")
-        return outcome
+        return Reply(outcomes, wants_restart=protocol.RESTART_HEADER in response.headers)
+
+    async def interrupt(self, assignment: Assignment) -> None:
+        """See Exchange."""
+        if self.keeps_results:
+            with contextlib.suppress(aiohttp.ClientError, OSError):
+                headers = self._headers(assignment)
+                async with self._session.delete(
+                    self._url({}), headers=headers, allow_redirects=False
+                ):
+                    pass
+
+    def forget(self, outcome: Outcome) -> None:
+        """See Exchange. The next request tells the task."""
+        if self.keeps_results:
+            self._recorded.append(protocol.execution_key(outcome.run_id, outcome.execution))
+
+    def _headers(self, assignment: Assignment | None = None) -> dict[str, str]:
+        headers = {protocol.TOKEN_HEADER: self._token}
+        if assignment is not None:
+            headers[protocol.RUN_HEADER] = assignment.run_id
+            headers[protocol.EXECUTION_HEADER] = str(assignment.execution)
+        if self._recorded:
+            headers[protocol.FORGET_HEADER] = ",".join(self._recorded[: protocol.MAX_CAPACITY])
+            del self._recorded[: protocol.MAX_CAPACITY]
+        return headers
 
     async def store(self, outcome: Outcome) -> Outcome:
         """See Exchange."""
@@ -167,3 +267,8 @@ class HttpExchange:
     def _socket(self, info: aiohttp.AddrInfoType) -> socket.socket:
         family, kind, *_ = info
         return socket_in(self._address.netns, family, kind)
+
+
+def _has_too_many_headers(error: aiohttp.ClientResponseError) -> bool:
+    """aiohttp keeps only the message of its parser's error."""
+    return "Too many headers" in error.message or "Got more than" in error.message

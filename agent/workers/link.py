@@ -17,7 +17,7 @@ from nomadpy.runtime.errors import NomadError
 
 log = logs.get(__name__)
 
-UPDATES_PER_REPORT = 32
+UPDATES_PER_REPORT = 64
 CALL_TIMEOUT_S = 10.0
 _FIRST_RETRY_S = 0.1
 _MAX_RETRY_S = 2.0
@@ -33,7 +33,7 @@ class ServerLink:
         self.entropy = entropy
         self._caller = caller
         self._credentials = credentials
-        self._pending: deque[tuple[WorkerUpdate, asyncio.Future[None] | None]] = deque()
+        self._pending: deque[tuple[WorkerUpdate, Callable[[], None] | None]] = deque()
         self._wake = asyncio.Event()
 
     def token_for(self, alloc_id: str) -> str:
@@ -41,19 +41,20 @@ class ServerLink:
         _, secret_id = self._credentials()
         return hmac.digest(secret_id.encode(), f"worker/{alloc_id}".encode(), "sha256").hex()
 
-    def send(self, update: WorkerUpdate) -> None:
+    def send(self, update: WorkerUpdate, on_recorded: Callable[[], None] | None = None) -> None:
         """Queue an update."""
-        self._pending.append((update, None))
+        self._pending.append((update, on_recorded))
         self._wake.set()
 
     async def deliver(self, update: WorkerUpdate) -> None:
         """Send an update, and wait until it is recorded."""
-        recorded: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._pending.append((update, recorded))
-        self._wake.set()
-        await recorded
+        recorded = asyncio.Event()
+        self.send(update, recorded.set)
+        await recorded.wait()
 
-    async def poll(self, alloc_id: str, session: str, after_index: int) -> Assignments:
+    async def poll(
+        self, alloc_id: str, session: str, after_index: int, *, wants_fault: bool = False
+    ) -> Assignments:
         """Wait for a worker's news, through any outage."""
         node_id, secret_id = self._credentials()
         request = WorkerPoll(
@@ -62,6 +63,7 @@ class ServerLink:
             alloc_id=alloc_id,
             session=session,
             after_index=after_index,
+            wants_fault=wants_fault,
         )
         backoff = self._backoff()
         while True:
@@ -96,9 +98,9 @@ class ServerLink:
         request = WorkerReport(node_id=node_id, secret_id=secret_id, updates=updates)
         await self._caller.call(workers.REPORT, request, timeout_s=CALL_TIMEOUT_S)
         for _ in updates:
-            _, recorded = self._pending.popleft()
-            if recorded is not None and not recorded.done():
-                recorded.set_result(None)
+            _, on_recorded = self._pending.popleft()
+            if on_recorded is not None:
+                on_recorded()
 
     def _backoff(self) -> Backoff:
         return Backoff(self.entropy, first_s=_FIRST_RETRY_S, most_s=_MAX_RETRY_S)

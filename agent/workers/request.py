@@ -5,9 +5,11 @@
 | Input files, or a payload with long parameters | A multipart form, like the one that the caller sent | Text fields |
 | A payload | The payload | The query string |
 | Neither | JSON | The body |
+
+A batch is a JSON array, or a form with that array and the input files.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -15,7 +17,15 @@ import msgspec
 
 from nomadpy.models.calls.runs import Assignment
 from nomadpy.models.images import Blob
-from nomadpy.models.jobs.workers import FILE_FIELD, PAYLOAD_FIELD, PAYLOAD_HEADER
+from nomadpy.models.jobs.run_files import RunFile
+from nomadpy.models.jobs.workers import (
+    BATCH_FIELD,
+    BATCH_HEADER,
+    FILE_FIELD,
+    PAYLOAD_FIELD,
+    PAYLOAD_HEADER,
+    BatchedRun,
+)
 from nomadpy.runtime.entropy import Entropy
 
 JSON = "application/json"
@@ -39,12 +49,34 @@ def request_for(assignment: Assignment, read: ReadBlob, entropy: Entropy) -> Req
     has_long_query = assignment.payload and len(urlencode(assignment.meta)) > MAX_QUERY_BYTES
     if assignment.inputs or has_long_query:
         # The caller cannot know the boundary, so no data of theirs can pass for a part.
-        return _form(assignment, read, entropy.uuid())
+        return _form(assignment.meta, assignment.payload, assignment.inputs, read, entropy.uuid())
     if assignment.payload:
         content_type = JSON if _is_json(assignment.payload) else BINARY
         headers = {"Content-Type": content_type, PAYLOAD_HEADER: "true"}
         return Request(headers, assignment.payload, assignment.meta)
     return Request({"Content-Type": JSON}, msgspec.json.encode(assignment.meta), {})
+
+
+def batch_request(assignments: Sequence[Assignment], read: ReadBlob, entropy: Entropy) -> Request:
+    """Return the request for a batch. The name of each file starts with its run's position."""
+    runs = msgspec.json.encode(
+        [
+            BatchedRun(
+                run_id=run.run_id, execution=run.execution, meta=run.meta, payload=run.payload
+            )
+            for run in assignments
+        ]
+    )
+    inputs = [
+        msgspec.structs.replace(file, name=f"{position}/{file.name}")
+        for position, assignment in enumerate(assignments)
+        for file in assignment.inputs
+    ]
+    request = Request({"Content-Type": JSON}, runs, {})
+    if inputs:
+        request = _form({BATCH_FIELD: runs.decode()}, b"", inputs, read, entropy.uuid())
+    request.headers[BATCH_HEADER] = "true"
+    return request
 
 
 def _is_json(data: bytes) -> bool:
@@ -55,13 +87,15 @@ def _is_json(data: bytes) -> bool:
     return True
 
 
-def _form(assignment: Assignment, read: ReadBlob, boundary: str) -> Request:
+def _form(
+    fields: dict[str, str], payload: bytes, inputs: Sequence[RunFile], read: ReadBlob, boundary: str
+) -> Request:
     parts: list[tuple[bytes, bytes | Blob]] = [
-        (_head(boundary, name), value.encode()) for name, value in assignment.meta.items()
+        (_head(boundary, name), value.encode()) for name, value in fields.items()
     ]
-    if assignment.payload:
-        parts.append((_head(boundary, PAYLOAD_FIELD, "payload"), assignment.payload))
-    for file in assignment.inputs:
+    if payload:
+        parts.append((_head(boundary, PAYLOAD_FIELD, "payload"), payload))
+    for file in inputs:
         content = Blob(digest=file.digest, size=file.size) if file.size else b""
         parts.append((_head(boundary, FILE_FIELD, file.name), content))
     end = f"--{boundary}--\r\n".encode()

@@ -11,11 +11,20 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from nomadpy.feature_state import broken_workers
 from nomadpy.fsm.commands.base import Command
 from nomadpy.jobspec.run_results import MAX_REASON, STOPPED_EARLY
 from nomadpy.models.allocations.terminal_status import client_terminal
 from nomadpy.models.jobs import run as states
-from nomadpy.models.jobs.run import Run, RunInstance, RunRequest, RunTask, StoredRun, WarmRun
+from nomadpy.models.jobs.run import (
+    HOLDS_FORMAT,
+    Run,
+    RunInstance,
+    RunRequest,
+    RunTask,
+    StoredRun,
+    WarmRun,
+)
 from nomadpy.models.jobs.run_files import RunFile, TaskOutput
 from nomadpy.models.jobs.workers import Outcome, Worker, WorkerUpdate, runs_workers, workers_of
 from nomadpy.models.nodes.node import NOT_RESPONDING
@@ -25,7 +34,7 @@ from nomadpy.state.engine.table import TableSpec, ordered, select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import RUN_BLOBS, RUNS, JobKey
-from nomadpy.state.tables import run_files, run_limits, runs
+from nomadpy.state.tables import run_files, run_holds, run_limits, runs
 
 MAX_PASSED = 32
 """How many waiting runs an idle worker can pass because they are not for it."""
@@ -38,7 +47,13 @@ _STATES = {
 
 
 WORKERS: TableSpec[str, Worker] = TableSpec(
-    "workers", key_type=str, row_type=Worker, indexes={"job": attrgetter("namespace", "job_id")}
+    "workers",
+    key_type=str,
+    row_type=Worker,
+    indexes={
+        "job": attrgetter("namespace", "job_id"),
+        "suspect": lambda row: (row.namespace, row.job_id) if row.suspicion else None,
+    },
 )
 """By allocation ID."""
 
@@ -99,17 +114,18 @@ class _Candidate:
 def start(tx: Transaction, row: StoredRun) -> None:
     """Store a new run, and give it to a free worker unless other runs are waiting."""
     job = (row.run.namespace, row.run.job_id)
-    if not tx.rows(RUNS).count("waiting", job) and (chosen := _choose(row, _candidates(tx, job))):
+    is_next = not row.hold and not tx.rows(RUNS).count("waiting", job)
+    if is_next and (chosen := _choose(row, _candidates(tx, job, tx.now_ns))):
         row = _assigned(tx, row, chosen.worker)
     tx.put(RUNS, row.run.id, row)
 
 
-def assignments(reads: Reads, job: JobKey) -> list[tuple[StoredRun, Worker]]:
+def assignments(reads: Reads, job: JobKey, now_ns: int) -> list[tuple[StoredRun, Worker]]:
     """Return the waiting runs that can start now, each with its worker."""
     rows = reads.rows(RUNS)
     if not rows.count("waiting", job):
         return []
-    candidates = _candidates(reads, job)
+    candidates = _candidates(reads, job, now_ns)
     free = sum(candidate.free for candidate in candidates)
     if not free:
         return []
@@ -125,24 +141,28 @@ def assignments(reads: Reads, job: JobKey) -> list[tuple[StoredRun, Worker]]:
 
 def assign(tx: Transaction, job: JobKey) -> None:
     """Start the job's waiting runs on its free workers."""
-    for row, worker in assignments(tx, job):
+    for row, worker in assignments(tx, job, tx.now_ns):
         tx.put(RUNS, row.run.id, _assigned(tx, row, worker))
 
 
-def _candidates(reads: Reads, job: JobKey) -> list[_Candidate]:
+def _candidates(reads: Reads, job: JobKey, now_ns: int) -> list[_Candidate]:
     candidates = []
     for worker in select(reads.rows(WORKERS), "job", job):
         alloc = reads.alloc(worker.alloc_id)
         node = reads.node(worker.node_id)
-        if alloc is None or node is None or not worker.is_accepting:
+        if alloc is None or node is None or not worker.is_accepting or worker.fault:
             continue
         settings = workers_of(alloc.job)
         is_wanted = alloc.desired_status == "run" and not client_terminal(alloc)
         if settings and is_wanted and node.status_description != NOT_RESPONDING:
             busy = reads.rows(RUNS).count("worker", worker.alloc_id)
             is_taken = busy == 1 and _has_lone_run(reads, worker)
-            free = 0 if is_taken else max(settings.concurrency - busy, 0)
+            free = 0 if is_taken else max(settings.capacity - busy, 0)
             candidates.append(_Candidate(worker, settings.parent_index, free, is_idle=not busy))
+    if any(candidate.worker.suspicion is None for candidate in candidates):
+        for candidate in candidates:
+            if broken_workers.is_pausing(candidate.worker, now_ns):
+                candidate.free = 0
     return candidates
 
 
@@ -152,14 +172,33 @@ def _has_lone_run(reads: Reads, worker: Worker) -> bool:
 
 
 def _choose(row: StoredRun, candidates: list[_Candidate]) -> _Candidate | None:
-    """Return the least busy worker for a run. A retry waits for another node, because a broken one is always free."""
+    """Return the least busy worker for a run, unless one has failures to disprove.
+
+    A retry waits for another node, or else for another worker, because a broken one is always free.
+    """
     warm = _progress(row)
     current = [candidate for candidate in candidates if candidate.job_index >= warm.job_index]
-    untried = [
-        candidate for candidate in current if candidate.worker.node_id not in warm.failed_nodes
+    if warm.failed_nodes:
+        current = _untried(warm, current)
+    return max(
+        (candidate for candidate in current if candidate.free),
+        key=lambda candidate: (candidate.worker.suspicion is not None, candidate.free),
+        default=None,
+    )
+
+
+def _untried(warm: WarmRun, candidates: list[_Candidate]) -> list[_Candidate]:
+    elsewhere = [
+        candidate for candidate in candidates if candidate.worker.node_id not in warm.failed_nodes
     ]
-    best = max(untried or current, key=lambda candidate: candidate.free, default=None)
-    return best if best is not None and best.free else None
+    # A worker that has succeeded since then is not broken.
+    others = [
+        candidate
+        for candidate in candidates
+        if candidate.worker.suspicion is None
+        or candidate.worker.session not in warm.failed_sessions
+    ]
+    return elsewhere or others or candidates
 
 
 def _assigned(tx: Transaction, row: StoredRun, worker: Worker) -> StoredRun:
@@ -193,6 +232,8 @@ def report(tx: Transaction, node_id: str, updates: Iterable[WorkerUpdate]) -> No
             remove_worker(tx, worker.alloc_id)
         else:
             worker = replace(worker, is_accepting=update.availability == "ready")
+            if update.wants_replacement and tx.log_format() >= HOLDS_FORMAT:
+                worker = replace(worker, wants_replacement=True)
             tx.put(WORKERS, worker.alloc_id, worker)
         if worker is not None:
             jobs[worker.namespace, worker.job_id] = None
@@ -243,6 +284,9 @@ def _record(tx: Transaction, worker: Worker, outcome: Outcome) -> None:
     if any(file.size and not blobs.get((worker.namespace, file.digest)) for file in outcome.files):
         reason = "its outputs were deleted before its result was recorded"
         outcome = replace(outcome, ending="interrupted", reason=reason, printed=None, outputs=())
+    keeps_records = tx.log_format() >= HOLDS_FORMAT
+    if keeps_records and outcome.ending in ("succeeded", "failed"):
+        _judge(tx, worker, warm, outcome)
     is_blameless = outcome.ending in ("interrupted", "crashed_in_company")
     runs_again = is_blameless or (outcome.ending == "failed" and warm.retries)
     if not runs_again or warm.is_canceled:
@@ -255,9 +299,32 @@ def _record(tx: Transaction, worker: Worker, outcome: Outcome) -> None:
     if outcome.ending == "failed":
         failed_nodes = tuple(dict.fromkeys((*warm.failed_nodes, worker.node_id)))
         warm = replace(warm, retries=warm.retries - 1, failed_nodes=failed_nodes, is_delayed=True)
+        if keeps_records and worker.session not in warm.failed_sessions:
+            warm = replace(warm, failed_sessions=(*warm.failed_sessions, worker.session))
     reason = f"waiting to run again: {outcome.reason}"[:MAX_REASON]
     run = replace(row.run, reason=reason, modify_index=tx.index)
     tx.put(RUNS, run.id, replace(row, run=run, warm=warm))
+
+
+def _judge(tx: Transaction, worker: Worker, warm: WarmRun, outcome: Outcome) -> None:
+    """Add a success or a failure to the records of the job's workers."""
+    has_succeeded = outcome.ending == "succeeded"
+    revise = (
+        broken_workers.after_success_elsewhere
+        if has_succeeded
+        else broken_workers.after_failure_elsewhere
+    )
+    for suspect in select(tx.rows(WORKERS), "suspect", (worker.namespace, worker.job_id)):
+        assert suspect.suspicion is not None
+        if suspect.alloc_id != worker.alloc_id:
+            suspicion = revise(suspect.suspicion, outcome.run_id)
+        else:
+            suspicion = None if has_succeeded else suspect.suspicion
+        if suspicion != suspect.suspicion:
+            tx.put(WORKERS, suspect.alloc_id, replace(suspect, suspicion=suspicion))
+    if not has_succeeded and not warm.failed_sessions:
+        worker = broken_workers.after_failure(worker, outcome.run_id, tx.now_ns)
+        tx.put(WORKERS, worker.alloc_id, worker)
 
 
 def _instance(
@@ -361,6 +428,7 @@ def apply_warm_run_start(tx: Transaction, c: WarmRunStart) -> object:
         fingerprint=c.fingerprint,
         size=c.size,
         warm=c.warm,
+        hold=run_holds.first_hold(tx, c.job, c.request),
     )
     start(tx, row)
     return run.id
@@ -386,5 +454,5 @@ STATE = StateModule(
         apply_workers_report,
         apply_warm_queue_advance,
     ),
-    hooks=Hooks(on_jobless_cancel=(cancel,)),
+    hooks=Hooks(on_jobless_cancel=(cancel,), on_jobless_release=(assign,)),
 )

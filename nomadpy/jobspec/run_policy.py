@@ -19,6 +19,8 @@ from nomadpy.runtime.units import SECOND
 MAX_RETRIES = 20
 RETRY_DELAY_NS = 5 * SECOND
 MAX_CALLERS = 100
+MIN_RATE = 0.001
+MAX_RATE = 10_000
 _MIN_MEMORY_MB = 10
 _MAX_RESOURCE = 1 << 30
 _HOUR = 3600 * SECOND
@@ -46,6 +48,10 @@ def run_policy_errors(job: Job, max_priority: int) -> Iterator[str]:
     ):
         if value and not lowest <= value <= highest:
             yield f"runs {setting} {_range_error(setting, value, lowest, highest)}"
+    if policy.max_rate and not MIN_RATE <= policy.max_rate <= MAX_RATE:
+        yield f"runs max_rate must be between {MIN_RATE} and {MAX_RATE} per second, not {policy.max_rate:g}"
+    if policy.max_rate and job.parameterized_job and job.parameterized_job.concurrency_key:
+        yield "runs max_rate cannot be combined with a concurrency_key, because it starts all runs from one queue"
     if job.parameterized_job is None and replace(policy, retention=0, notify="") != RunPolicy():
         yield "without a parameterized block, the runs block can only set retention and notify"
     groups = job.task_groups or []
@@ -108,6 +114,14 @@ def check_overrides(job: Job, request: RunRequest, max_priority: int) -> None:
     if request.start_within is not None and not SECOND <= request.start_within <= _YEAR:
         problem = _range_error("start_within", request.start_within, SECOND, _YEAR)
         raise InvalidRequestError(f"StartWithin {problem}")
+
+
+def check_start_time(request: RunRequest, now_ns: int) -> None:
+    """Raise InvalidRequestError for a NotBefore that is too far away, or seems to have another unit."""
+    if request.not_before is not None and not _YEAR <= request.not_before <= now_ns + _YEAR:
+        raise InvalidRequestError(
+            'NotBefore must be a time such as "2030-01-31T09:00:00Z" or Unix nanoseconds, at most a year from now'
+        )
 
 
 def _is_valid_bound(job: Job, setting: str, value: int, max_priority: int) -> bool:

@@ -18,16 +18,15 @@ from nomadpy.models.jobs.stack_meta import SUPPLIED_SECRET, is_converted
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.jobs.workers import workers_of
-from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, WARM_WORKERS
+from nomadpy.models.nodes.node import FEATURES_ATTRIBUTE, WARM_WORKERS, WORKER_BATCHES
 from nomadpy.runtime.units import SECOND
 
 CONTAINER_DRIVERS = ("docker", "podman")
 _MINUTE = 60 * SECOND
 _DAY = 24 * 60 * _MINUTE
 _PATH = re.compile(r"/[A-Za-z0-9._~!$&'()*+,;=:@%/-]{0,255}")
-_SUPPORTED = Constraint(
-    l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=WARM_WORKERS, operand="set_contains"
-)
+_MILLISECOND = SECOND // 1000
+_MAX_RUNS = 10**9
 # The job's own policies count the retries of a run. A worker that one run crashed must be back soon for the others.
 _RESTART = RestartPolicy(attempts=10, interval=_MINUTE, delay=SECOND, mode="fail")
 _RESCHEDULE = ReschedulePolicy(
@@ -42,7 +41,7 @@ _MIGRATE = MigrateStrategy(
 
 
 def with_defaults(block: Workers) -> Workers:
-    """Return the block with a value for every setting but the port."""
+    """Return the block with a value for every setting that needs one."""
     return replace(
         block,
         max=block.max or max(block.min, 1),
@@ -50,6 +49,7 @@ def with_defaults(block: Workers) -> Workers:
         path=block.path or "/",
         idle_timeout=block.idle_timeout or 5 * _MINUTE,
         start_timeout=block.start_timeout or 10 * _MINUTE,
+        batch_wait=block.batch_wait or (10 * _MILLISECOND if block.batch_size else 0),
     )
 
 
@@ -76,6 +76,8 @@ def worker_errors(job: Job, max_count: int) -> Iterator[str]:
         ("max", settings.max, 1, most),
         ("concurrency", settings.concurrency, 1, protocol.MAX_CONCURRENCY),
         ("port", settings.port or 1, 1, 65535),
+        ("batch_size", settings.batch_size or 1, 1, protocol.MAX_BATCH_SIZE),
+        ("max_runs", settings.max_runs or 1, 1, _MAX_RUNS),
     ):
         if not lowest <= value <= highest:
             yield f"workers {name} must be between {lowest} and {highest}, not {value}"
@@ -85,6 +87,12 @@ def worker_errors(job: Job, max_count: int) -> Iterator[str]:
     ):
         if not SECOND <= value <= _DAY:
             yield f"workers {name} must be between 1s and 24h, not {format_duration(value)}"
+    if settings.batch_size and settings.capacity > protocol.MAX_CAPACITY:
+        yield f"workers concurrency times batch_size must be at most {protocol.MAX_CAPACITY}, not {settings.capacity}"
+    if settings.batch_wait and not settings.batch_size:
+        yield "workers batch_wait requires a batch_size"
+    elif settings.batch_wait and not _MILLISECOND <= settings.batch_wait <= _MINUTE:
+        yield f"workers batch_wait must be between 1ms and 1m, not {format_duration(settings.batch_wait)}"
     if not _PATH.fullmatch(settings.path):
         yield 'workers path must be a URL path without a query, such as "/predict"'
     if settings.parent_index:
@@ -161,9 +169,16 @@ def worker_job(parent: Job, count: int) -> Job:
         type="service",
         parameterized_job=None,
         run_policy=RunPolicy(workers=settings),
-        constraints=[*(parent.constraints or ()), _SUPPORTED],
+        constraints=[*(parent.constraints or ()), _supported(settings)],
         task_groups=[group],
         version_tag=None,
+    )
+
+
+def _supported(settings: Workers) -> Constraint:
+    feature = WORKER_BATCHES if settings.batch_size or settings.max_runs else WARM_WORKERS
+    return Constraint(
+        l_target=f"${{attr.{FEATURES_ATTRIBUTE}}}", r_target=feature, operand="set_contains"
     )
 
 

@@ -182,3 +182,9 @@ def landlock_version() -> int:
     """Return the kernel's Landlock ABI version, or 0 without Landlock."""
     arguments = None, ctypes.c_size_t(0), _LANDLOCK_CREATE_RULESET_VERSION
     return max(0, int(_libc.syscall(_SYS_LANDLOCK_CREATE_RULESET, *arguments)))
+
+
+def raise_in_thread(thread_id: int, error: type[BaseException] | None) -> None:
+    """Raise an exception in a thread once it executes Python code, or with None, withdraw one. This calls the interpreter."""
+    value = None if error is None else ctypes.py_object(error)
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), value)

@@ -13,7 +13,7 @@ from nomadpy.models.allocations.allocation import (
     AllocDeploymentStatus,
     RescheduleTracker,
 )
-from nomadpy.models.allocations.handover import has_started
+from nomadpy.models.allocations.handover import can_overlap, has_started
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.job_owner import owning_stack
@@ -408,7 +408,8 @@ class _GroupPass:
             if place.replaces and previous is not None:
                 cluster.restore(previous)
             return
-        succeeds = previous is not None and cluster.give_way(previous)
+        beside = self._select_beside(cluster, placer, previous) if previous else None
+        succeeds = previous is not None and (beside is not None or cluster.give_way(previous))
         penalties = penalty_nodes(previous) if previous else frozenset()
         preferred = _preferred_node(place)
         excluded: dict[str, str] = {}
@@ -433,12 +434,16 @@ class _GroupPass:
         ):
             self._record_failure(name, placer, reason=FAIR_SHARE)
             return
-        choice = placer.select(
-            penalties=penalties,
-            preferred=preferred,
-            previous=previous,
-            index=index_of(place.name) if has_own_volumes else None,
-        ) or self._preempt(cluster, placer, version, key)
+        choice = (
+            beside
+            or placer.select(
+                penalties=penalties,
+                preferred=preferred,
+                previous=previous,
+                index=index_of(place.name) if has_own_volumes else None,
+            )
+            or self._preempt(cluster, placer, version, key)
+        )
         if choice is None:
             self._rejected.add(rejection)
             self._record_failure(name, placer)
@@ -460,6 +465,18 @@ class _GroupPass:
             self._avoidance.placed(group, alloc.node_id)
         if has_own_volumes:
             self._claims_of(group).take(alloc, group, choice.state.node)
+
+    def _select_beside(
+        self, cluster: Cluster, placer: GroupPlacer, previous: Allocation
+    ) -> Choice | None:
+        """Return room for a busy worker's replacement that does not depend on that worker's exit, if there is any."""
+        is_busy = can_overlap(previous) and self._snapshot.runs_at_worker(previous.id) > 0
+        if not is_busy or terminal(previous):
+            return None
+        cluster.restore(previous)
+        choice = placer.select()
+        cluster.remove(previous)
+        return choice
 
     def _take_share(
         self, contention: Contention, cluster: Cluster, placer: GroupPlacer, name: str

@@ -107,6 +107,10 @@ class Snapshot(Protocol):
         """The newest run of one version of a batch job."""
         ...
 
+    def runs_at_worker(self, alloc_id: str) -> int:
+        """How many runs a warm worker has."""
+        ...
+
     def queued_child(self, namespace: str, job_id: str) -> QueuedChild | None:
         """A child job's entry in its parent's queue, or None if the parent has no queue."""
         ...

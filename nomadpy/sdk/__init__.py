@@ -41,7 +41,7 @@ from nomadpy.sdk._lock import Lock
 from nomadpy.sdk._results import KeyEdit, LogLine, Output, Plan, StackDeployment, Submission
 from nomadpy.sdk._runs import RunOptions
 from nomadpy.sdk._work import Work
-from nomadpy.sdk._worker import serve
+from nomadpy.sdk._worker import serve, serve_batches
 
 __all__ = [
     "AllocationListStub",
@@ -86,6 +86,7 @@ __all__ = [
     "load_job",
     "replace",
     "serve",
+    "serve_batches",
     "service",
     "task",
     "template",

@@ -121,6 +121,7 @@ class AsyncClient(BaseClient):
     find_run = _coroutine(Client.find_run)
     retry_run = _coroutine(Client.retry_run)
     delete_run = _coroutine(Client.delete_run)
+    delete_runs = _coroutine(Client.delete_runs)
     download = _coroutine(Client.download)
     read_output = _coroutine(Client.read_output)
     read_stdout = _coroutine(Client.read_stdout)

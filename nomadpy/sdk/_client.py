@@ -3,7 +3,7 @@
 import contextlib
 import functools
 import os
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Literal, Self, Unpack
@@ -236,6 +236,8 @@ class Client(BaseClient):
         """Start a run for each item as you iterate, and yield the finished runs in the same order.
 
         `timeout` applies to each wait. An error, or closing the iterator, cancels the runs that are still pending.
+        Items with an `idempotency_key` can be resumed: those that have started finish, and the next `map` executes only
+        those without a result.
         """
         job_path(job_id)
         return _runs.map_runs(
@@ -283,6 +285,10 @@ class Client(BaseClient):
         route = functools.partial(runs.delete_run, run_id=_runs.id_of(run))
         self._transport.call(route, is_write=True)
 
+    def delete_runs(self, job_id: str, *, older_than: timedelta, state: str = "") -> int:
+        """Delete a job's results that are at least this old, optionally only in one state, and return their number."""
+        return _runs.delete_runs(self._transport, job_id, older_than, state)
+
     def download(self, run: Run | str, directory: str | os.PathLike[str]) -> list[Path]:
         """Save a finished run's outputs, and return their paths. Several instances get a subdirectory each."""
         run = _runs.read(self._transport, run)
@@ -316,10 +322,21 @@ class Client(BaseClient):
         return _runs.stdout_of(self._transport, run, instance, selected, check=check)
 
     def follow_stdout(
-        self, run: Run | str, *, index: int | None = None, group: str = "", task: str = ""
+        self,
+        run: Run | str,
+        *,
+        index: int | None = None,
+        group: str = "",
+        task: str = "",
+        on_retry: Callable[[], object] | None = None,
     ) -> Generator[bytes]:
-        """Yield a task's stdout as it is written, until the run has finished. This includes attempts that fail."""
-        return _runs.follow_stdout(self._transport, run, index=index, group=group, task=task)
+        """Yield a task's stdout as it is written, until the run has finished. This includes attempts that fail.
+
+        When a warm run's output starts over, this calls `on_retry`, or else issues a NomadWarning.
+        """
+        return _runs.follow_stdout(
+            self._transport, run, index=index, group=group, task=task, on_retry=on_retry
+        )
 
     # -- stacks --
 

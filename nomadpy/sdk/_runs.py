@@ -3,10 +3,10 @@
 import contextlib
 import os
 from collections import deque
-from collections.abc import Generator, Iterable, Mapping, Sequence
-from datetime import timedelta
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from functools import partial
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 from msgspec.structs import replace
 
@@ -14,7 +14,9 @@ from nomadpy.api_client.routes import runs
 from nomadpy.api_client.run_files import downloads, following
 from nomadpy.api_client.run_files.uploads import Input, Source, default_name, find_inputs
 from nomadpy.models.jobs.run import (
+    CANCELED,
     GENERATED_KEY_PREFIX,
+    QUEUED,
     SUCCEEDED,
     Run,
     RunInstance,
@@ -22,7 +24,8 @@ from nomadpy.models.jobs.run import (
     RunTask,
 )
 from nomadpy.models.jobs.run_files import INLINE_BYTES, MAX_STDOUT_BYTES, is_stdout_cut
-from nomadpy.models.jobs.run_outputs import RunOutput
+from nomadpy.models.jobs.run_outputs import RunLog, RunOutput
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.errors import (
     ConflictError,
@@ -34,6 +37,7 @@ from nomadpy.runtime.errors import (
     ValidationError,
 )
 from nomadpy.runtime.printable import printable
+from nomadpy.runtime.units import SECOND
 from nomadpy.sdk._cancellation import CURRENT, CancelScope, Deadline
 from nomadpy.sdk._constructors import nanoseconds
 from nomadpy.sdk._errors import RunFailedError, WaitTimeoutError, warn
@@ -57,6 +61,7 @@ class RunOptions(TypedDict, total=False):
     """What a run gets. inputs: paths, or a mapping from names to paths or bytes. The job's `runs` block bounds the overrides.
 
     inputs_from: finished runs or their IDs, whose outputs become inputs, or a RunOutput to select and rename them.
+    not_before: the earliest start, as a time or a delay.
     """
 
     meta: Mapping[str, str]
@@ -66,6 +71,7 @@ class RunOptions(TypedDict, total=False):
     count: int
     time_limit: timedelta
     start_within: timedelta
+    not_before: datetime | timedelta
     retries: int
     priority: int
     cpu: int
@@ -95,6 +101,7 @@ def submit(transport: Transport, job_id: str, options: RunOptions, wait_s: float
         count=options.get("count"),
         time_limit=None if time_limit is None else nanoseconds(time_limit, "time_limit"),
         start_within=None if start_within is None else nanoseconds(start_within, "start_within"),
+        not_before=_start_time_ns(options.get("not_before")),
         retries=options.get("retries"),
         priority=options.get("priority"),
         cpu=options.get("cpu"),
@@ -115,6 +122,16 @@ def submit(transport: Transport, job_id: str, options: RunOptions, wait_s: float
         inputs_from=_inputs_from(options),
     )
     return transport.call(route, is_write=True, wait_s=wait_s + (STORE_S if inputs else 0))
+
+
+def _start_time_ns(start: object) -> int | None:
+    if start is None:
+        return None
+    if isinstance(start, timedelta):
+        return SystemClock().now_ns() + round(start.total_seconds() * SECOND)
+    if not isinstance(start, datetime):
+        raise ValidationError("not_before must be a datetime or a timedelta.")
+    return round(start.timestamp() * SECOND)
 
 
 def _inputs(options: RunOptions) -> list[Input]:
@@ -195,6 +212,13 @@ def failure_of(run: Run) -> RunFailedError:
     return error
 
 
+class _Pending(NamedTuple):
+    """A run that `map` has not yielded yet. is_resumable: it has the caller's key, so a later `map` finds it."""
+
+    run: Run
+    is_resumable: bool
+
+
 def map_runs(
     transport: Transport,
     job_id: str,
@@ -207,16 +231,22 @@ def map_runs(
     """See Client.map."""
     if max_pending < 1:
         raise ValidationError("max_pending must be at least 1.")
-    pending: deque[Run] = deque()
+    pending: deque[_Pending] = deque()
 
     def oldest() -> Run:
-        run = wait_after_submit(transport, pending[0], Deadline(timeout), check=check)
+        run = wait_after_submit(transport, pending[0].run, Deadline(timeout), check=check)
         pending.popleft()
         return run
 
     try:
         for options in items:
-            pending.append(_submit_when_room(transport, job_id, options, Deadline(timeout)))
+            deadline = Deadline(timeout)
+            while (run := _start_if_room(transport, job_id, options, deadline)) is None:
+                # The caller may make room, such as by deleting each result that it has used.
+                if pending:
+                    yield oldest()
+                    deadline = Deadline(timeout)
+            pending.append(_Pending(run, is_resumable=bool(options.get("idempotency_key"))))
             if len(pending) == max_pending:
                 yield oldest()
         while pending:
@@ -225,25 +255,46 @@ def map_runs(
         _cancel_all(transport, pending)
 
 
-def _submit_when_room(
+def _start_if_room(
     transport: Transport, job_id: str, options: RunOptions, deadline: Deadline
-) -> Run:
-    while True:
-        try:
-            return submit(transport, job_id, options)
-        except UnreachableError as error:
-            if error.status != 429 or not deadline.back_off():
-                raise
+) -> Run | None:
+    """Return an item's run, or None after a pause if the job has no room. A canceled run is followed by its next attempt."""
+    try:
+        run = submit(transport, job_id, options)
+        while run.state == CANCELED:
+            run = _next_attempt(transport, run)
+    except UnreachableError as error:
+        if error.status != 429 or not deadline.back_off():
+            raise
+        return None
+    return run
 
 
-def _cancel_all(transport: Transport, pending: deque[Run]) -> None:
+def _next_attempt(transport: Transport, run: Run) -> Run:
+    # With this key, a map that is interrupted again finds the same attempt.
+    route = partial(runs.retry_run, run_id=run.id, key=f"resume-{run.id}")
+    try:
+        return transport.call(route, is_write=True)
+    except ConflictError:
+        # Someone else may have retried it.
+        for later in transport.pages(list[Run], runs.runs_path(run.job_id)):
+            if later.retry_of == run.id:
+                return later
+            if later.create_index < run.create_index:
+                break
+        raise
+
+
+def _cancel_all(transport: Transport, pending: deque[_Pending]) -> None:
     # This also runs after the operation itself was canceled.
     token = CURRENT.set(CancelScope())
     try:
         while pending:
             # The newest goes first, or each cancellation would start the next in the queue.
+            run, is_resumable = pending[-1]
             with contextlib.suppress(ConflictError, NotFoundError):
-                transport.call(partial(runs.cancel_run, run_id=pending[-1].id))
+                state = QUEUED if is_resumable else ""
+                transport.call(partial(runs.cancel_run, run_id=run.id, state=state))
             pending.pop()
     except NomadError as error:
         warn(f"Up to {len(pending)} runs continue, because canceling them failed: {error}")
@@ -259,6 +310,13 @@ def cancel_runs(transport: Transport, job_id: str, state: str) -> int:
             return runs.cancel_runs(connection, job_id, state=state)
 
     return transport.retry(attempt, is_write=True, is_idempotent=False)
+
+
+def delete_runs(transport: Transport, job_id: str, older_than: timedelta, state: str) -> int:
+    """See Client.delete_runs."""
+    age_ns = nanoseconds(older_than, "older_than")
+    route = partial(runs.delete_runs, job_id=job_id, age_ns=age_ns, state=state)
+    return transport.call(route, is_write=True, wait_s=_CANCEL_ALL_S)
 
 
 def stdout_of(
@@ -282,14 +340,27 @@ def _check_whole(run: Run, stdout_problem: str) -> None:
 
 
 def follow_stdout(
-    transport: Transport, run: Run | str, *, index: int | None, group: str, task: str
+    transport: Transport,
+    run: Run | str,
+    *,
+    index: int | None,
+    group: str,
+    task: str,
+    on_retry: Callable[[], object] | None,
 ) -> Generator[bytes]:
     """See Client.follow_stdout."""
     run_id = id_of(run)
+
+    def report(log: RunLog) -> None:
+        if log.restarted and on_retry is not None:
+            on_retry()
+        else:
+            warn(f"The stdout of run {run_id} is not exact: {log.problem}.")
+
     return following.follow_stdout(
         partial(transport.call, wait_s=following.WAIT_S),
         run_id,
-        lambda problem: warn(f"The stdout of run {run_id} is not exact: {problem}."),
+        report,
         index=index,
         group=group,
         task=task,

@@ -20,6 +20,11 @@ class Work:
     run_id: str
     meta: Mapping[str, str] = dataclasses.field(default_factory=dict)
     payload: bytes = b""
+    wants_restart: bool = dataclasses.field(default=False, init=False)
+
+    def restart_worker(self) -> None:
+        """Have this worker restarted once its runs have finished, such as after an error that leaves it unusable."""
+        self.wants_restart = True
 
     @functools.cached_property
     def input_dir(self) -> Path:
@@ -48,9 +53,9 @@ def outputs_of(work: Work) -> dict[str, Path]:
     return outputs
 
 
-def remove_files(work: Work) -> None:
-    """Delete the directories that the run used."""
-    for name in ("input_dir", "output_dir"):
+def remove_files(work: Work, *names: str) -> None:
+    """Delete the directories that the run used, or only the named ones."""
+    for name in names or ("input_dir", "output_dir"):
         if directory := vars(work).pop(name, None):
             # The function may have moved or deleted it.
             with contextlib.suppress(FileNotFoundError):

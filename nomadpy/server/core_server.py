@@ -114,8 +114,10 @@ from nomadpy.server.workloads.jobs.reads import JobReads
 from nomadpy.server.workloads.jobs.writes import JobWrites
 from nomadpy.server.workloads.runs.archiver import RunArchiver
 from nomadpy.server.workloads.runs.cancellation import BulkCancellation, StartDeadlines
+from nomadpy.server.workloads.runs.deletion import BulkDeletion
 from nomadpy.server.workloads.runs.reads import RunReads
 from nomadpy.server.workloads.runs.retention import RunRetention
+from nomadpy.server.workloads.runs.start_times import StartTimes
 from nomadpy.server.workloads.runs.writes import RunWrites
 from nomadpy.server.workloads.scheduling.explain import Explain
 from nomadpy.server.workloads.scheduling.plan_applier import PlanApplier
@@ -253,6 +255,7 @@ class CoreServer:
         duties.add(RunRetention(core))
         duties.add(RunArchiver(core, run_blocking))
         duties.add(StartDeadlines(core))
+        duties.add(StartTimes(core))
         self.queue = duties.add(EvalQueue(core))
         self.workers = duties.add(
             WorkerPool(core, self.queue, self.applier, run_blocking, self._contention, self.pool)
@@ -263,7 +266,7 @@ class CoreServer:
         self.job_writes = JobWrites(self.services, run_blocking)
         self.planning = Planning(self.services, run_blocking)
         self.add_endpoints(JobReads, JobPlan, JobChildren, JobGraphs, JobLogs, HealthReads)
-        self.add_endpoints(RunReads, RunWrites, BulkCancellation)
+        self.add_endpoints(RunReads, RunWrites, BulkCancellation, BulkDeletion)
         self.add_endpoints(Evals, EvalDeletion, Explain, WhatIf)
         self.add_endpoints(Allocs, TaskSchedules, ServiceRegistrations, Deployments, FuzzySearch)
         Search(self.services, run_blocking)

@@ -185,6 +185,10 @@ class Reads:
         """When a periodic job was last launched or registered, in Unix nanoseconds. 0 for other jobs."""
         return self.rows(schema.PERIODIC_LAUNCHES).get((namespace, job_id)) or 0
 
+    def runs_at_worker(self, alloc_id: str) -> int:
+        """How many runs a warm worker has."""
+        return self.rows(schema.RUNS).count("worker", alloc_id)
+
     def queued_child(self, namespace: str, job_id: str) -> QueuedChild | None:
         """A child job's entry in its parent's queue, or None if there is no queue or the child has finished."""
         return self.rows(schema.QUEUED_CHILDREN).get((namespace, job_id))

@@ -50,6 +50,7 @@ from nomadpy.models.jobs.job import (
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.run import (
     QUEUED,
+    SUCCEEDED,
     ArchiveUsage,
     EarlyDeletion,
     RunNotice,
@@ -81,7 +82,15 @@ from nomadpy.models.statuses import (
     EVAL_TERMINAL,
 )
 from nomadpy.state.claim_index import claim_keys
-from nomadpy.state.engine.table import Amounts, OrderSpec, SumSpec, Table, TableSpec, table_of
+from nomadpy.state.engine.table import (
+    LAST_CHARACTER,
+    Amounts,
+    OrderSpec,
+    SumSpec,
+    Table,
+    TableSpec,
+    table_of,
+)
 
 JobKey = tuple[str, str]
 """Namespace and job id."""
@@ -197,7 +206,9 @@ def _turn_of_run(row: StoredRun) -> tuple[object, ...]:
     run = row.run
     if run.finished:
         return *_phase_of_run(row), run.modify_index, run.id
-    return *_phase_of_run(row), row.queue_key, -run.priority, run.create_index, run.id
+    # A run whose time has not come is ahead of no other.
+    queue_key = LAST_CHARACTER if row.hold == "time" else row.queue_key
+    return *_phase_of_run(row), queue_key, -run.priority, run.create_index, run.id
 
 
 def _job_of_run(row: StoredRun) -> JobKey | None:
@@ -206,7 +217,7 @@ def _job_of_run(row: StoredRun) -> JobKey | None:
 
 def _queue_of_warm_run(row: StoredRun) -> JobKey | None:
     warm = row.warm
-    if warm is None or warm.worker or warm.is_delayed:
+    if warm is None or warm.worker or warm.is_delayed or row.hold:
         return None
     return row.run.namespace, row.run.job_id
 
@@ -214,6 +225,22 @@ def _queue_of_warm_run(row: StoredRun) -> JobKey | None:
 def _turn_of_warm_run(row: StoredRun) -> tuple[object, ...] | None:
     queue = _queue_of_warm_run(row)
     return queue and (*queue, -row.run.priority, row.run.create_index, row.run.id)
+
+
+def _turn_of_held_run(row: StoredRun) -> tuple[object, ...] | None:
+    if not row.hold:
+        return None
+    run = row.run
+    if row.hold == "time":
+        return row.hold, row.not_before_ns, run.id
+    return row.hold, run.namespace, run.job_id, -run.priority, run.create_index, run.id
+
+
+def _place_of_failure(row: StoredRun) -> tuple[object, ...] | None:
+    run = row.run
+    if not run.finished or run.state == SUCCEEDED:
+        return None
+    return run.namespace, run.job_id, run.state, run.create_index, run.id
 
 
 def _deadline_of_run(row: StoredRun) -> tuple[int, str] | None:
@@ -376,6 +403,7 @@ RUNS: TableSpec[str, StoredRun] = TableSpec(
             if row.idempotency_key
             else None
         ),
+        "held": lambda row: (row.run.namespace, row.run.job_id, row.hold) if row.hold else None,
         "retry_of": lambda row: row.run.retry_of or None,
     },
     orders={
@@ -386,6 +414,8 @@ RUNS: TableSpec[str, StoredRun] = TableSpec(
             ("turn", _turn_of_run),
             ("deadline", _deadline_of_run),
             ("waiting", _turn_of_warm_run),
+            ("held", _turn_of_held_run),
+            ("unsuccessful", _place_of_failure),
         )
     },
     sums=SumSpec(kind=attrgetter("run.namespace", "run.finished", "size"), amounts=_use_of_run),

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from nomadpy.agent.drivers.base import ExitResult
+from nomadpy.agent.hooks.base import HookState
 from nomadpy.agent.workers.exchange import BrokenError
 from nomadpy.agent.workers.worker import Worker
 from nomadpy.models.allocations.allocation import Allocation
@@ -18,12 +19,15 @@ from nomadpy.runtime.units import SECOND
 class Scene:
     """The task, the servers and the connection of a worker that drops its only run."""
 
+    keeps_results = False
+
     def __init__(self, *, survives=False, start_timeout=60 * SECOND):
-        job = Job(run_policy=RunPolicy(workers=Workers(start_timeout=start_timeout)))
+        job = Job(run_policy=RunPolicy(workers=Workers(concurrency=1, start_timeout=start_timeout)))
         self.restarted = asyncio.Event()
         self.task = SimpleNamespace(
             alloc=Allocation(id="a", job=job),
             exit_result=None,
+            say=lambda _: None,
             restart=lambda *_, **__: self.restarted.set(),
         )
         self.survives = survives
@@ -33,12 +37,12 @@ class Scene:
             entropy=SimpleNamespace(uuid=lambda: "session"),
             deliver=lambda _: asyncio.sleep(0),
             poll=self.poll,
-            send=lambda update: update.outcome and self.outcomes.put_nowait(update.outcome),
+            send=lambda update, *_: update.outcome and self.outcomes.put_nowait(update.outcome),
         )
-        self.worker = Worker(self.task, link, self)
-        self.serving = asyncio.create_task(self.worker.serve(is_restored=False))
+        self.worker = Worker(self.task, link, self, HookState(b"", None), is_restored=False)
+        self.serving = asyncio.create_task(self.worker.serve())
 
-    async def poll(self, _alloc_id, _session, index):
+    async def poll(self, _alloc_id, _session, index, **_):
         if index:
             await asyncio.Event().wait()
         return Assignments(index=1, runs=[Assignment(run_id="r", execution=1)])
@@ -49,7 +53,10 @@ class Scene:
     async def fetch_inputs(self, _assignment):
         return ""
 
-    async def send(self, _assignment):
+    async def close(self):
+        pass
+
+    async def send(self, _assignments, _on_output):
         self.broken.set()
         raise BrokenError("the worker closed the connection")
 

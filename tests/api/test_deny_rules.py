@@ -53,6 +53,7 @@ STARTS_OR_READS_RUNS = (
     "/periodic/force",
     "/runs",
     "/runs/cancel",
+    "/runs/delete",
     "/jobs/logs",
 )
 SUMMARIES = ("/v1/jobs/graph", "/v1/network/check", "/v1/usage")

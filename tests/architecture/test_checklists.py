@@ -10,7 +10,7 @@ from nomadpy.models.jobs.job import Job
 from tests.fields.inventory import job_blocks
 from tests.support.docs.doc_blocks import ROOT
 
-JOB_FIELD_COUNT = 578
+JOB_FIELD_COUNT = 582
 NOT_IN_JOB_FILES = {
     "Job.done_indexes",
     "Job.manual_change",

@@ -85,6 +85,7 @@ def test_every_kind_of_problem_raises_its_alert_until_it_is_repaired(empty_site)
     # These take many minutes or a writer that cannot be paused, so they are raised in virtual time.
     simulated = {"ingress-slow", "volume-replica-behind", "volume-backup-inconsistent"}
     simulated |= {"release-slow", "release-unproven", "job-avoids-node", "results-deleted-early"}
+    simulated.add("worker-replaced")
     in_other_drills = {"volume-failed-over", "job-failed-over"}
     in_other_drills.add("dependency-failed")  # See test_dependencies.py.
     in_other_drills.add("disk-abandoned")  # See tests/agent/volumes/test_abandoned_disks.py.

@@ -1,5 +1,6 @@
 """Warm workers on real agents. A ledger that the worker writes shows what really executed."""
 
+import contextlib
 import json
 import signal
 import sys
@@ -282,9 +283,10 @@ def test_a_stop_ends_the_work_before_the_result_and_spares_a_neighbor(cluster, t
     if state == "canceled":
         cluster.sdk.cancel_run(run)
     assert service.result(run).state == state
-    assert not psutil.pid_exists(pid) or psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+    ticks = service.events(run, "tick")
     assert service.result(neighbor).state == "succeeded"
-    assert len(service.events(run, "start")) == 1
+    assert service.events(run, "tick") == ticks
+    assert service.events(run, "start") == service.events(neighbor, "start") == [pid]
     cluster.sdk.stop(service.name, purge=True)
 
 
@@ -336,7 +338,7 @@ def test_a_forced_drain_moves_a_run_without_using_a_retry(service):
         api.put(f"{node}/drain", {"DrainSpec": None, "MarkEligible": True})
 
 
-def test_an_agent_restart_keeps_an_idle_worker_and_repeats_a_run_without_overlap(service):
+def test_an_agent_restart_keeps_an_idle_worker_and_lets_a_run_finish(service):
     cluster = service.cluster
     host = cluster.clients[0]
     service.deploy(Constraints=[on_node(host.name)])
@@ -354,9 +356,32 @@ def test_an_agent_restart_keeps_an_idle_worker_and_repeats_a_run_without_overlap
     host.kill()
     host.start()
     assert service.result(slow).state == "succeeded"
-    ticks = service.events(slow, "tick")
-    assert ticks == sorted(ticks, key=lambda tick: tick != pid)
-    assert len(service.events(slow, "start")) == 2
+    assert service.events(slow, "start") == [pid]
+
+
+def test_a_stream_arrives_before_its_result_and_shows_a_retry(service, tmp_path):
+    service.deploy()
+    run = service.start("stream", str(tmp_path / "read"))
+    received = []
+    for chunk in service.cluster.sdk.follow_stdout(run, on_retry=lambda: received.append(b"|")):
+        received.append(chunk)
+        (tmp_path / "read").touch()
+    assert b"".join(received) == b"1 |2 done"
+    assert service.result(run).instances[0].tasks[0].stdout == "2 done"
+
+
+def test_an_interrupted_map_executes_only_what_has_no_result(service):
+    service.deploy()
+    items = [
+        sdk.RunOptions(meta={"do": "sleep", "value": "0.2"}, idempotency_key=f"item-{number}")
+        for number in range(12)
+    ]
+    for _ in range(2):
+        with contextlib.closing(service.cluster.sdk.map(service.name, items)) as results:
+            next(results)
+    assert "canceled" in {run.state for run in service.cluster.sdk.runs(service.name)}
+    assert [run.state for run in service.cluster.sdk.map(service.name, items)] == ["succeeded"] * 12
+    assert service.ledger.read_text().count("start") == 12
 
 
 def test_a_worker_that_never_listens_is_not_healthy(service):

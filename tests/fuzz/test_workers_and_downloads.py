@@ -12,7 +12,7 @@ import pytest
 from multidict import CIMultiDict
 
 from nomadpy.agent.ingress.runtime_api import parse_info
-from nomadpy.agent.workers.response import read_outcome
+from nomadpy.agent.workers.response import read_batch, read_outcome
 from nomadpy.api.runs import conditional
 from nomadpy.api.runs.submissions import Form
 from nomadpy.chaos.exploration.violations import Violations
@@ -130,17 +130,25 @@ RESPONSE = (
 )
 
 
-async def outcome_of(body):
+def response_with(body, headers):
     content = aiohttp.StreamReader(mock.Mock(), 1 << 16, loop=asyncio.get_running_loop())
     content.feed_data(body.encode())
     content.feed_eof()
-    headers = CIMultiDict({"Content-Type": "multipart/mixed; boundary=b"})
+    return SimpleNamespace(status=200, headers=CIMultiDict(headers), content=content)
+
+
+def open_staging():
     staging = mock.AsyncMock(end_file=lambda: Blob(digest="sha256:0", size=3))
+    return contextlib.nullcontext(staging)
+
+
+async def outcome_of(body, *, has_length=True):
+    headers = {"Content-Type": "multipart/mixed; boundary=b"}
+    if has_length:
+        headers["Content-Length"] = str(len(body))
+    assignment = Assignment(run_id="run", execution=1)
     return await read_outcome(
-        Assignment(run_id="run", execution=1),
-        "main",
-        SimpleNamespace(status=200, headers=headers, content=content),
-        lambda: contextlib.nullcontext(staging),
+        assignment, "main", response_with(body, headers), open_staging, lambda _: None
     )
 
 
@@ -155,3 +163,26 @@ async def test_any_response_of_a_worker_is_stored_or_rejected():
 
 async def test_a_worker_cannot_keep_its_node_busy_with_an_endless_preamble():
     assert (await outcome_of("\n" * 1000 + RESPONSE)).ending == "rejected"
+
+
+async def test_a_multipart_response_without_a_length_counts_as_cut_wherever_it_ends():
+    for end in range(len(RESPONSE) - len("--\r\n")):
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await outcome_of(RESPONSE[:end], has_length=False)
+
+
+async def test_any_response_to_a_batch_gives_each_run_an_outcome():
+    assignments = [Assignment(run_id=name, execution=1) for name in "abc"]
+
+    async def endings(body):
+        response = response_with(body, {"Content-Length": str(len(body))})
+        outcomes = await read_batch(assignments, "main", response, open_staging)
+        assert [outcome.run_id for outcome in outcomes] == list("abc")
+        msgspec.msgpack.encode(outcomes)
+        return [outcome.ending for outcome in outcomes]
+
+    sample = '[{"Body": [1]}, {"Status": 422, "Body": "bm8=", "Base64": true}, {"Status": 503}]'
+    assert await endings(sample) == ["succeeded", "rejected", "failed"]
+    assert await endings("[{}, {}]") == ["crashed_in_company"] * 3
+    for text in mutations(sample):
+        await endings(text)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from nomadpy.agent.workers.worker import Worker
+from nomadpy.agent.workers.workload import Workload
 from nomadpy.jobspec import run_results
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import runs
@@ -42,8 +42,8 @@ def test_every_run_of_warm_workers_has_exactly_one_result():
 @pytest.mark.slow
 def test_control_work_that_goes_on_after_its_result_is_caught(monkeypatch):
     def abandon(worker, execution, ending):
-        execution.task.cancel()
+        execution.call.task.cancel()
         worker._finish(execution, execution.outcome(ending))
 
-    monkeypatch.setattr(Worker, "_end_early", abandon)
+    monkeypatch.setattr(Workload, "_end_early", abandon)
     assert "goes on" in run_seed(1, runs=True, real_agents=True, trouble_s=10.0).violation

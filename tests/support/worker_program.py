@@ -25,6 +25,17 @@ def copy_files(work):
     return {"dirs": [str(work.input_dir), str(work.output_dir)], "payload": work.payload.decode()}
 
 
+def stream(work, signal):
+    """Fail the first execution once its output has been read."""
+    yield f"{executions(work)} "
+    while not signal.exists():
+        time.sleep(0.05)
+    signal.unlink()
+    if executions(work) == 1:
+        raise RuntimeError("the stream broke")
+    yield "done"
+
+
 def handle(work):
     note(work, "start")
     action = work.meta["do"]
@@ -52,6 +63,8 @@ def handle(work):
         raise RuntimeError("the model is on fire")
     if action == "reject":
         raise sdk.ValidationError("no such color")
+    if action == "stream":
+        return stream(work, Path(value))
     if action == "files":
         return copy_files(work)
     if action == "bytes":

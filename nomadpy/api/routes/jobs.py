@@ -31,7 +31,7 @@ from nomadpy.api.routes.exec import action
 from nomadpy.api.routes.job_children import dispatch, dispatch_payload, force
 from nomadpy.api.routes.job_parsing import parse
 from nomadpy.api.routes.run_files import submit
-from nomadpy.api.routes.runs import cancel_all, list_runs
+from nomadpy.api.routes.runs import cancel_all, delete_all, list_runs
 from nomadpy.api.routing import raw_tail
 from nomadpy.api.rpc_handlers import read
 from nomadpy.models import calls
@@ -331,6 +331,7 @@ _WRITES: dict[str, dict[str, _JobHandler]] = {
     "/periodic/force": _put_or_post(force),
     "/runs": {"GET": list_runs, **_put_or_post(submit)},
     "/runs/cancel": _put_or_post(cancel_all),
+    "/runs/delete": _put_or_post(delete_all),
     "/dispatch": _put_or_post(dispatch),
     "/dispatch/payload": _put_or_post(dispatch_payload),
 }

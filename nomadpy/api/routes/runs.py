@@ -131,6 +131,14 @@ async def cancel_all(api: Api, request: Request, job_id: str) -> Reply:
     return await write(api, request, runs.CANCEL_ALL, job_id, words=("state",))
 
 
+async def delete_all(api: Api, request: Request, job_id: str) -> Reply:
+    """PUT or POST /v1/job/:id/runs/delete."""
+    await _check_action(api, request, ("older_than", "state", "namespace", "region", "pretty"))
+    if request.query.get("state") == "":
+        raise InvalidRequestError("state must be that of a result, or omitted to delete any")
+    return await write(api, request, runs.DELETE_ALL, job_id, words=("older_than", "state"))
+
+
 async def _get(api: Api, request: Request) -> Reply:
     check_query(api, request, _READ_PARAMETERS)
     options = query_options(api, request)
@@ -142,8 +150,11 @@ async def _get(api: Api, request: Request) -> Reply:
 
 
 async def _cancel(api: Api, request: Request) -> Reply:
-    await _check_action(api, request)
-    call = calls.Write(id=path_name(request), options=write_options(api, request))
+    await _check_action(api, request, (*_PARAMETERS, "state"))
+    options = write_options(api, request)
+    call = calls.Write(
+        id=path_name(request), options=options, flags=flags(request, words=("state",))
+    )
     return await _written(api, request, await api.caller.call(runs.CANCEL, call))
 
 

@@ -8,6 +8,7 @@ import msgspec
 
 from nomadpy.api import multipart
 from nomadpy.hcl.durations import duration_or_none
+from nomadpy.models import gotime
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import MAX_FILES
 from nomadpy.models.jobs.run_outputs import RunOutput, parse_output
@@ -19,7 +20,7 @@ FILE_FIELD = "input"
 SOURCES_FIELD = "InputsFrom"
 _FIELDS = (*RunRequest.__struct_encode_fields__, SOURCES_FIELD)
 _DURATIONS = ("TimeLimit", "StartWithin")
-_TEXT_SETTINGS = ("Payload", *_DURATIONS)
+_TEXT_SETTINGS = ("Payload", "NotBefore", *_DURATIONS)
 
 
 def parse_request(fields: dict[str, Any]) -> RunRequest:
@@ -30,12 +31,24 @@ def parse_request(fields: dict[str, Any]) -> RunRequest:
             if (duration_ns := duration_or_none(value)) is None:
                 raise InvalidRequestError(f'{name} must be a duration such as "90s" or "2h"')
             fields = fields | {name: duration_ns}
+        elif isinstance(value, str) and name == "NotBefore":
+            fields = fields | {name: _time_ns(name, value)}
         elif isinstance(value, int) and value.bit_length() > 63:
             raise InvalidRequestError(f"{name} is out of range")
     try:
         return msgspec.convert(fields, RunRequest)
     except ValueError as error:
         raise InvalidRequestError(f"the request is invalid: {error}") from error
+
+
+def _time_ns(name: str, text: str) -> int:
+    try:
+        time_ns = int(text) if text.isdecimal() else gotime.to_ns(text)
+    except ValueError, TypeError, OverflowError:
+        time_ns = 0
+    if not 0 < time_ns < 1 << 63:
+        raise InvalidRequestError(f'{name} must be a time such as "2030-01-31T09:00:00Z"')
+    return time_ns
 
 
 def parse_sources(value: object) -> tuple[RunOutput, ...]:

@@ -18,6 +18,11 @@ class _Canceled(Wire, frozen=True):
     canceled: int
 
 
+class _Deleted(Wire, frozen=True):
+    deleted: int
+    has_more: bool
+
+
 def run_path(run_id: str) -> str:
     """Return the route of a run, given its ID or that of its batch job."""
     return f"/v1/run/{escaped(run_id)}"
@@ -125,9 +130,9 @@ def list_runs(
     return page, response.headers.get("x-nomad-nexttoken", "")
 
 
-def cancel_run(client: Client, run_id: str) -> Run:
-    """Start to stop a run."""
-    response = client.raw("POST", f"{run_path(run_id)}/cancel")
+def cancel_run(client: Client, run_id: str, *, state: str = "") -> Run:
+    """Start to stop a run, or with the state "queued", only one that has not started."""
+    response = client.raw("POST", f"{run_path(run_id)}/cancel", query={"state": state or None})
     return _decode(client, response, Run, "canceling the run")
 
 
@@ -147,6 +152,18 @@ def retry_run(client: Client, run_id: str, *, key: str) -> Run:
 def delete_run(client: Client, run_id: str) -> None:
     """Delete a finished run and its files."""
     client.delete(run_path(run_id), doing="deleting the run")
+
+
+def delete_runs(client: Client, job_id: str, *, age_ns: int, state: str = "") -> int:
+    """Delete a job's results that are at least this old, and return their number. This makes a request for every few thousand."""
+    query = {"older_than": f"{age_ns}ns", "state": state or None}
+    total = 0
+    while True:
+        response = client.raw("POST", f"{runs_path(job_id)}/delete", query=query)
+        result = _decode(client, response, _Deleted, "deleting the runs")
+        total += result.deleted
+        if not result.has_more:
+            return total
 
 
 def _wait(wait_s: float) -> str | None:

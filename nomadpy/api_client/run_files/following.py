@@ -14,13 +14,13 @@ WAIT_S = 25.0
 def follow_stdout(
     retry: Callable[[Callable[[Client], RunLog]], RunLog],
     run_id: str,
-    report: Callable[[str], None],
+    report: Callable[[RunLog], None],
     *,
     index: int | None = None,
     group: str = "",
     task: str = "",
 ) -> Generator[bytes]:
-    """Yield the output until the run has finished. report: called with each way in which it is not exact."""
+    """Yield the output until the run has finished. report: called with each piece that has a problem."""
     read = partial(read_log, index=index, group=group, task=task, wait_s=WAIT_S)
     log = RunLog(run_id=run_id, has_more=True)
     while not log.finished:
@@ -30,4 +30,4 @@ def follow_stdout(
         if log.data:
             yield log.data
         if log.problem:
-            report(log.problem)
+            report(log)

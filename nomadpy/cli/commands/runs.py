@@ -13,7 +13,9 @@ from nomadpy.cli.core.command import CONFIRMED, JSON, Call, command
 from nomadpy.cli.core.flags import Flag, number, text
 from nomadpy.cli.core.output import age, duration, pairs, say, stamp, table, warn
 from nomadpy.cli.progress.runs import RunScreen
+from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.jobs.run import CANCELED, QUEUED, STATES, Run
+from nomadpy.models.jobs.run_outputs import RunLog
 from nomadpy.runtime.entropy import SystemEntropy
 
 DEFAULT_PAGE = 20
@@ -60,7 +62,7 @@ def _row(run: Run) -> tuple[object, ...]:
 
 @command(
     "runs status [options] <run>",
-    "Show a run and its result. In place of a run's full ID, the `runs` commands accept the ID of a dispatched or plain batch job.",
+    "Show a run and its result. In place of a run's full ID, the `runs` commands accept its first eight characters, or the ID of a dispatched or plain batch job.",
     flags=(WAIT, OUTPUT, JSON),
     operands=(1, 1),
     examples=(f"nomadpy runs status -output out {_EXAMPLE_ID}",),
@@ -115,6 +117,12 @@ def stdout(call: Call) -> int:
 def _follow_stdout(call: Call) -> int:
     options = call.options
     problems: list[str] = []
+
+    def report(log: RunLog) -> None:
+        problems.append(log.problem)
+        if log.restarted:
+            warn("\nThe run is executed again, so its output starts over.")
+
     # A wrong address fails at once, because only later requests are retried.
     call.client.raw("GET", runs.run_path(call.operand()))
     with RunScreen(call) as screen:
@@ -122,7 +130,7 @@ def _follow_stdout(call: Call) -> int:
             follow_stdout(
                 screen.retry,
                 call.operand(),
-                problems.append,
+                report,
                 index=options.number("index"),
                 group=options.text("group"),
                 task=options.text("task"),
@@ -195,14 +203,44 @@ def retry(call: Call) -> int:
 @command(
     "runs delete [options] <run>...",
     "Delete finished runs before they expire. Their files stop counting toward the quota within two minutes.",
-    flags=(CONFIRMED,),
+    flags=(
+        text(
+            "older-than",
+            "Take the names of jobs in place of runs, and delete their results of at least this age, such as 24h or 0s.",
+            "duration",
+        ),
+        text("state", "With -older-than, delete only the results in this state.", "state"),
+        CONFIRMED,
+    ),
     operands=(1, None),
-    examples=(f"nomadpy runs delete {_EXAMPLE_ID}",),
+    examples=(
+        f"nomadpy runs delete {_EXAMPLE_ID}",
+        "nomadpy runs delete -older-than 24h transcode",
+    ),
 )
 def delete(call: Call) -> int:
-    """Delete runs."""
+    """Delete runs, or the older results of jobs."""
+    if "older-than" in call.options.given:
+        return _delete_older(call)
+    if "state" in call.options.given:
+        raise UsageError("-state needs -older-than")
     call.confirm_on_terminal("Permanently delete the results and output files?")
     for run_id in call.operands:
         runs.delete_run(call.client, run_id)
         say(f"Deleted run {run_id}")
+    return 0
+
+
+def _delete_older(call: Call) -> int:
+    age_ns = duration_or_none(call.options.text("older-than"))
+    if age_ns is None or age_ns < 0:
+        raise UsageError("-older-than must be a duration such as 24h, or 0s for all results")
+    state = call.options.text("state")
+    if "state" in call.options.given and not state:
+        raise UsageError("-state must be that of a result, such as failed")
+    call.confirm_on_terminal("Permanently delete those results and their output files?")
+    for job_id in call.operands:
+        count = runs.delete_runs(call.client, job_id, age_ns=age_ns, state=state)
+        noun = "run" if count == 1 else "runs"
+        say(f'Deleted {count} {noun} of job "{job_id}"')
     return 0

@@ -2,7 +2,7 @@
 
 from nomadpy.fsm.commands.base import Command
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run import Hold, RunRequest
 from nomadpy.models.scheduling.evaluation import Evaluation
 
 
@@ -67,3 +67,10 @@ class RunSegmentsDelete(Command, frozen=True, kw_only=True, omit_defaults=True, 
     """Delete segments of the archive, except for those that are too recent to be deleted early."""
 
     numbers: list[int]
+
+
+class RunsRelease(Command, frozen=True, kw_only=True, omit_defaults=True, tag=157):
+    """End this hold for the runs that still have it."""
+
+    run_ids: list[str]
+    hold: Hold

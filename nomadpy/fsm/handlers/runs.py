@@ -6,7 +6,7 @@ from nomadpy.fsm import commands
 from nomadpy.models.jobs.run import QUEUED
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import RUNS
-from nomadpy.state.tables import jobs, run_archive, run_files, run_limits, runs
+from nomadpy.state.tables import jobs, run_archive, run_files, run_holds, run_limits, runs
 
 
 def apply_run_start(tx: Transaction, c: commands.RunStart) -> object:
@@ -25,6 +25,7 @@ def apply_run_start(tx: Transaction, c: commands.RunStart) -> object:
         idempotency_key=c.idempotency_key or row.idempotency_key,
         fingerprint=c.fingerprint,
         size=c.size,
+        hold=run_holds.first_hold(tx, owner, c.request),
     )
     tx.put(RUNS, row.run.id, row)
     return row.run.id
@@ -55,6 +56,10 @@ def apply_runs_cancel(tx: Transaction, c: commands.RunsCancel) -> object:
             evaluation = c.evaluations.get(run.id)
             jobs.deregister(tx, run.namespace, run.run_job_id, purge=False, evaluation=evaluation)
     return canceled
+
+
+def apply_runs_release(tx: Transaction, c: commands.RunsRelease) -> None:
+    run_holds.release(tx, c.run_ids, c.hold)
 
 
 def apply_runs_delete(tx: Transaction, c: commands.RunsDelete) -> None:

@@ -31,6 +31,7 @@ _DISPATCH_SETTINGS = (
     "callers",
     "max_running",
     "max_queued",
+    "max_rate",
     "max_count",
     "max_time_limit",
     "max_retries",
@@ -40,7 +41,20 @@ _DISPATCH_SETTINGS = (
     "workers",
     *_SHARED_SETTINGS,
 )
-_WORKER_SETTINGS = ("min", "max", "concurrency", "port", "path", "idle_timeout", "start_timeout")
+_WORKER_SETTINGS = (
+    "min",
+    "max",
+    "concurrency",
+    "port",
+    "path",
+    "idle_timeout",
+    "start_timeout",
+    "batch_size",
+    "batch_wait",
+    "max_runs",
+)
+_WORKER_RETRIES = 3
+"""A worker can fail for reasons that have nothing to do with a run, such as a database switchover."""
 _PARAMETER = re.compile(r"(?!nomadpy_)[A-Za-z_][A-Za-z0-9_]*")
 
 
@@ -114,9 +128,13 @@ def add_dispatch(
         max_cpu=round(field["max_cpus"].number() * MHZ_PER_CORE),
         max_memory_mb=math.ceil(size_bytes(field["max_memory"]) / (1 << 20)),
         max_queued=field["max_queued"].integer(),
+        max_rate=field["max_rate"].number(),
         callers=sorted(callers) or None,
         workers=_workers(field["workers"]),
     )
+    group = workload.groups[0]
+    if workload.run_policy.workers and not field["retries"] and group.restart.attempts == 0:
+        group.reschedules = _WORKER_RETRIES
 
 
 def _workers(field: Field) -> Workers | None:
@@ -136,6 +154,9 @@ def _workers(field: Field) -> Workers | None:
         path=field["path"].text(),
         idle_timeout=_duration_ns(field["idle_timeout"]),
         start_timeout=_duration_ns(field["start_timeout"]),
+        batch_size=field["batch_size"].integer(),
+        batch_wait=round(field["batch_wait"].seconds() * SECOND),
+        max_runs=field["max_runs"].integer(),
     )
 
 

@@ -211,6 +211,7 @@ def _runs_block(policy: RunPolicy) -> Block:
         max_cpu=policy.max_cpu or None,
         max_memory=policy.max_memory_mb or None,
         max_queued=policy.max_queued or None,
+        max_rate=policy.max_rate or None,
         retention=duration(policy.retention / SECOND) if policy.retention else None,
         notify=policy.notify,
         callers=policy.callers,
@@ -227,5 +228,8 @@ def _runs_block(policy: RunPolicy) -> Block:
             start_timeout=duration(workers.start_timeout / SECOND)
             if workers.start_timeout
             else None,
+            batch_size=workers.batch_size or None,
+            batch_wait=duration(workers.batch_wait / SECOND) if workers.batch_wait else None,
+            max_runs=workers.max_runs or None,
         )
     return block

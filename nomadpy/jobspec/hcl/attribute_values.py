@@ -47,7 +47,7 @@ def first_part(node: ast.Node) -> tuple[int, int]:
 
 
 def scalar(kind: str, value: Any, node: ast.Node) -> Any:
-    """Convert to a string, bool or integer. Raises DiagnosticError."""
+    """Convert to a string, bool, integer or float. Raises DiagnosticError."""
     if value is None:
         return _null(kind)
     try:
@@ -61,6 +61,10 @@ def scalar(kind: str, value: Any, node: ast.Node) -> Any:
             else str(cause)
         )
         raise unsuitable(node, detail) from cause
+    if kind == "float":
+        if not _INT[0] <= number <= _INT[1]:
+            raise unsuitable(node, "value is out of range")
+        return float(number)
     if number != number.to_integral_value():
         raise unsuitable(node, "value must be a whole number")
     minimum, maximum = _BOUNDS.get(kind, _INT)

@@ -176,6 +176,7 @@ BLOCKS = {
         max_cpu MaxCPU int omitted
         max_memory MaxMemoryMB int omitted
         max_queued MaxQueued int omitted
+        max_rate MaxRate float omitted
         retention Retention duration omitted
         notify Notify string omitted
         callers Callers list string omitted
@@ -189,6 +190,9 @@ BLOCKS = {
         path Path string omitted
         idle_timeout IdleTimeout duration omitted
         start_timeout StartTimeout duration omitted
+        batch_size BatchSize int omitted
+        batch_wait BatchWait duration omitted
+        max_runs MaxRuns int omitted
     """,
     "ReschedulePolicy": """
         attempts Attempts int?

@@ -12,6 +12,7 @@ from nomadpy.models.allocations.terminal_status import client_terminal, stopping
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
 from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, is_converted
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.nodes.node import Node, reboots_in_place
 
 NOT_NEEDED = "alloc not needed due to job update"
@@ -109,8 +110,23 @@ def must_wait(alloc: Allocation, previous: Allocation) -> bool:
     """
     if not stopping(previous) or previous.client_status == "unknown":
         return False
+    if can_overlap(previous):
+        return False
     is_update = previous.desired_description == UPDATING
     return not (is_update and _is_stateless_replica(alloc) and _is_stateless_replica(previous))
+
+
+def can_overlap(previous: Allocation) -> bool:
+    """Whether this is a warm worker whose replacement can start while it finishes its runs, if there is room for both."""
+    job = previous.job
+    group = find_group(job, previous.task_group) if runs_workers(job) else None
+    if group is None or keeps_disk(previous):
+        return False
+    written = [request for request in (group.volumes or {}).values() if not request.read_only]
+    are_shared = group.count > 1 and not any(
+        request.type == "csi" or request.per_alloc or request.sticky for request in written
+    )
+    return not written or are_shared
 
 
 def _is_stateless_replica(alloc: Allocation) -> bool:

@@ -155,13 +155,14 @@ class WorkerReport(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class WorkerPoll(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """Worker.Poll. after_index: the index of the session's previous reply, or 0."""
+    """Worker.Poll. after_index: the index of the session's previous reply, or 0. wants_fault: it has not been told of one."""
 
     node_id: str
     secret_id: str
     alloc_id: str
     session: str = ""
     after_index: int = 0
+    wants_fault: bool = False
 
     def __repr__(self) -> str:
         """Omit the node's secret."""
@@ -185,9 +186,24 @@ class Assignment(Call, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Assignments(Call, frozen=True, kw_only=True, omit_defaults=True):
-    """The runs that changed after a poll's index. If the session has ended, `is_busy` says whether the worker has any."""
+    """The runs that changed after a poll's index. fault: why the servers are replacing the worker.
+
+    If the session has ended, `is_busy` says whether the worker has any runs, and `session` is the one that they belong to.
+    """
 
     index: int
     runs: list[Assignment] = []
     has_ended: bool = False
     is_busy: bool = False
+    session: str = ""
+    fault: str = ""
+
+
+class WorkerOutputRead(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """ClientWorker.ReadOutput. wait_s: how long to wait for output after the offset."""
+
+    alloc_id: str
+    run_id: str
+    execution: int
+    offset: int = 0
+    wait_s: float = 0

@@ -3,12 +3,16 @@
 Times are Unix nanoseconds by the leader's clock, or 0.
 """
 
+from typing import Literal
+
 from nomadpy.models.base import Duration, Wire, always
 from nomadpy.models.jobs.run_files import RunFile
 
 RUNS_FORMAT = 14
 QUEUE_FORMAT = 15
 """The log format that has start deadlines, bulk cancellation, warm workers and the archive of results."""
+HOLDS_FORMAT = 16
+"""The log format that has start times, rate limits, batches, and a record of each worker's failures."""
 
 QUEUED = "queued"
 RUNNING = "running"
@@ -34,6 +38,8 @@ RETENTION_TICK_NS = 600 * 10**9
 MAX_INSTANCES = 1000
 """The highest count that a caller can request, and how many instances without outputs a result lists."""
 
+Hold = Literal["", "time", "rate"]
+"""What keeps a run out of its job's queue: its NotBefore time, or else the job's rate limit."""
 HistoryKey = tuple[int, str]
 """A run's CreateIndex and ID, by which a job's runs are listed."""
 DELETED_NAMESPACE = ""
@@ -43,8 +49,9 @@ DELETED_NAMESPACE = ""
 class Workers(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A `workers` block: the job's task stays alive, and gets each run as an HTTP request. See models/jobs/workers.py.
 
-    Concurrency is the number of runs that one worker takes at a time. Servers set ParentIndex in the job that runs the
-    workers, to the JobModifyIndex of the version that it was derived from.
+    Concurrency is the number of requests that one worker gets at a time. With a BatchSize, each has up to that many runs.
+    A worker is restarted after MaxRuns. Servers set ParentIndex in the job that runs the workers, to the JobModifyIndex of
+    the version that it was derived from.
     """
 
     min: int = 0
@@ -54,13 +61,22 @@ class Workers(Wire, frozen=True, kw_only=True, omit_defaults=True):
     path: str = ""
     idle_timeout: Duration = 0
     start_timeout: Duration = 0
+    batch_size: int = 0
+    batch_wait: Duration = 0
+    max_runs: int = 0
     parent_index: int = 0
+
+    @property
+    def capacity(self) -> int:
+        """How many runs one worker can have at a time."""
+        return self.concurrency * max(self.batch_size, 1)
 
 
 class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
     """A job's `runs` block: what callers can override, and what happens to results.
 
     Notify names the channel that gets each result. Callers are the jobs of the same namespace whose tasks can start runs.
+    MaxRate is how many runs can start per second.
     """
 
     max_count: int = 0
@@ -70,6 +86,7 @@ class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
     max_cpu: int = 0
     max_memory_mb: int = 0
     max_queued: int = 0
+    max_rate: float = 0
     retention: Duration = 0
     notify: str = ""
     callers: list[str] | None = None
@@ -77,7 +94,10 @@ class RunPolicy(Wire, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
-    """The parameters of a run. An omitted setting keeps the job's value. StartWithin is how long it can stay queued."""
+    """The parameters of a run. An omitted setting keeps the job's value.
+
+    NotBefore is its earliest start, in Unix nanoseconds. StartWithin is how long it can stay queued after that.
+    """
 
     meta: dict[str, str] | None = None
     payload: bytes | None = None
@@ -88,6 +108,7 @@ class RunRequest(Wire, frozen=True, kw_only=True, omit_defaults=True):
     cpu: int | None = None
     memory_mb: int | None = None
     start_within: Duration | None = None
+    not_before: int | None = None
 
 
 class RunTask(Wire, frozen=True, kw_only=True):
@@ -192,7 +213,7 @@ class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     job_index: the JobModifyIndex of its job when it was submitted, which older workers must not serve. retries: how many more
     failures are followed by an execution. worker: the allocation that executes it now. index: when that worker last had
     something to learn about it. is_delayed: it waits for its retry delay. runs_alone: it may have crashed a worker, so it
-    shares none with other runs.
+    shares none with other runs. failed_sessions: those of the workers on which it has failed.
     """
 
     task: str
@@ -202,6 +223,7 @@ class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     retry_delay_ns: int = 0
     executions: int = 0
     failed_nodes: tuple[str, ...] = ()
+    failed_sessions: tuple[str, ...] = ()
     worker: str = ""
     index: int = 0
     is_delayed: bool = False
@@ -229,13 +251,21 @@ class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     missed_start: bool = False
     warm: WarmRun | None = None
     interpolates: bool = False
+    hold: Hold = ""
+
+    @property
+    def not_before_ns(self) -> int:
+        """The earliest start that the caller has set, or 0."""
+        return (self.request.not_before or 0) if self.request else 0
 
     @property
     def start_deadline_ns(self) -> int:
         """When the run expires if it is still queued, or 0."""
         if self.run.state != QUEUED or self.missed_start or self.request is None:
             return 0
-        return self.run.submit_time + self.request.start_within if self.request.start_within else 0
+        if not self.request.start_within:
+            return 0
+        return max(self.run.submit_time, self.not_before_ns) + self.request.start_within
 
 
 class RunNotice(Wire, frozen=True, kw_only=True, omit_defaults=True):

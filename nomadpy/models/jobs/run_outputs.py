@@ -16,6 +16,7 @@ class RunLog(Wire, frozen=True, kw_only=True):
     """A piece of a run's stdout. Send Cursor to get the next, until one is Finished.
 
     HasMore means that the next piece is ready. Problem says how the output differs from what the task wrote.
+    Restarted means that a warm run is executed again, so the output so far is not part of its result.
     """
 
     run_id: str
@@ -24,6 +25,7 @@ class RunLog(Wire, frozen=True, kw_only=True):
     has_more: bool = False
     finished: bool = False
     problem: str = ""
+    restarted: bool = False
 
 
 class RunOutput(Wire, frozen=True, omit_defaults=True, forbid_unknown_fields=True):

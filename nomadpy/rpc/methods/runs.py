@@ -16,3 +16,4 @@ CANCEL_ALL = write("Run.CancelAll", Write, *CANCEL.needs, slow=True, authorize=b
 DELETE = write(
     "Run.Delete", Write, "namespace:submit-job", "namespace:purge-job", authorize=by_rows
 )
+DELETE_ALL = write("Run.DeleteAll", Write, *DELETE.needs, slow=True, authorize=by_rows)

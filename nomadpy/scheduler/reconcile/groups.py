@@ -12,6 +12,7 @@ from nomadpy.models.allocations.handover import UNREPLACED, is_replaced_first
 from nomadpy.models.allocations.serving import elected, not_serving
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop
 from nomadpy.models.scheduling.plan_annotations import DesiredUpdates
@@ -349,7 +350,7 @@ class GroupReconciler:
         canaries: CanarySet,
         updates: dict[str, int],
     ) -> tuple[list[Allocation], list[Allocation]]:
-        """Stop allocations beyond the count: those replaced by promoted canaries, then unhealthy ones, then the highest indexes.
+        """Stop allocations beyond the count: those replaced by promoted canaries, then unhealthy ones, then idle workers, then the highest indexes.
 
         Canaries awaiting promotion are not counted or stopped. Instances with their own data go strictly by index.
         """
@@ -385,6 +386,7 @@ class GroupReconciler:
                 alloc.client_status not in ("failed", "unknown"),
                 alloc.id not in unhealthy,
                 alloc.id not in moving,
+                runs_workers(alloc.job) and self._snapshot.runs_at_worker(alloc.id) > 0,
                 alloc_index(alloc) < count and alloc.id not in duplicates,
                 status is None or status.healthy is not False,
                 -alloc_index(alloc),

@@ -50,6 +50,10 @@ class Process:
     script: Script
     ended: asyncio.Future[ExitResult]
     signals: list[str] = field(default_factory=list)
+    is_broken: bool = False
+    """As a warm worker, it fails every run that it gets."""
+    is_frozen: bool = False
+    """As a warm worker, it responds to nothing."""
 
     def end(self, result: ExitResult) -> None:
         """Exit with this result. Later calls are ignored."""

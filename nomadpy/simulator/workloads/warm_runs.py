@@ -15,7 +15,7 @@ from nomadpy.rpc.methods import jobs
 from nomadpy.runtime.units import SECOND
 from nomadpy.simulator.invariants import ViolationError
 from nomadpy.simulator.real_agents.host import RealClient
-from nomadpy.simulator.real_agents.scripted_workers import Execution
+from nomadpy.simulator.real_agents.scripted_workers import KEEPS_RESULTS, Execution
 from nomadpy.simulator.workloads.runs import RunWorkload
 from nomadpy.state.engine.changes import Change
 from nomadpy.state.engine.snapshot import Snapshot
@@ -42,7 +42,8 @@ class WarmRunWorkload(RunWorkload):
         while not stop.is_set():
             await asyncio.sleep(self._entropy.uniform(5.0, 20.0))
             job = self._job(JOB_ID)
-            job["TaskGroups"][0]["Tasks"][0]["Env"] = {"VERSION": self._entropy.uuid()}
+            name = self._entropy.choice(("VERSION", KEEPS_RESULTS))
+            job["TaskGroups"][0]["Tasks"][0]["Env"] = {name: self._entropy.uuid()}
             await self._call(jobs.REGISTER, JobWrite(job=job))
 
     def _request(self, key: str) -> RunSubmit:

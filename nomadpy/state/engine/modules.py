@@ -83,6 +83,8 @@ class Hooks:
     """Each takes a task of another scheduler's plan, after its allocation is stored."""
     on_jobless_cancel: tuple[Callable[[Transaction, StoredRun], None], ...] = ()
     """Each takes a canceled run that has no job of its own to stop."""
+    on_jobless_release: tuple[Callable[[Transaction, tuple[str, str]], None], ...] = ()
+    """Each takes a job whose held runs have joined its queue, and have no jobs of their own."""
 
     # Questions that the core asks
     launch_refusals: tuple[Callable[[Reads, Plan], str], ...] = ()

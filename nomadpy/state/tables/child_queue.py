@@ -2,10 +2,11 @@
 
 Slots are assigned in the log, so the limit is exact and survives leader changes. A child leaves the queue once it is finished
 and its tasks have exited, and the same entry gives its slot to the next. The scheduler places nothing for a child without a
-slot (scheduler/waiting_groups.py).
+slot (scheduler/waiting_groups.py). A child whose run is held (run_holds.py) waits in a queue without slots.
 """
 
 import itertools
+from collections.abc import Iterable
 
 import msgspec
 
@@ -16,10 +17,13 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.queued_child import DEFAULT_PRIORITY, QueuedChild
 from nomadpy.models.jobs.run import RUNS_FORMAT
 from nomadpy.state import schema
+from nomadpy.state.engine.table import select
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.schema import QUEUED_CHILDREN, JobKey, QueueKey, queue_of
 
 NO_LIMIT = 1 << 62
+_HELD = "\0held"
+"""The key of the queue without slots. No parameter can have this value."""
 
 
 def follow(tx: Transaction) -> None:
@@ -43,6 +47,19 @@ def follow(tx: Transaction) -> None:
     for key in parents:
         for child in tx.queued_children(*key):
             queues.setdefault(queue_of(child), _Changed())
+    _write(tx, queues)
+
+
+def release(tx: Transaction, children: Iterable[JobKey]) -> None:
+    """Move children whose runs are no longer held to their own queues, if they have any."""
+    queues: dict[QueueKey, _Changed] = {}
+    for key in children:
+        tx.delete(QUEUED_CHILDREN, key)
+        _note_child(tx, key, queues)
+    _write(tx, queues)
+
+
+def _write(tx: Transaction, queues: dict[QueueKey, _Changed]) -> None:
     # Read everything before writing, because ordered reads of a modified table are slower.
     written = [put for queue, changed in queues.items() for put in _advance(tx, queue, changed)]
     for changed in queues.values():
@@ -89,7 +106,9 @@ def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) 
         if job is None or not job.parent_id or job.status == "dead":
             return
         limit, name = _limit_in(tx, job, tx.job(job.namespace, job.parent_id))
-        if not limit or tx.log_format() < DEPENDENCIES_FORMAT:
+        if any(run.hold for run in select(tx.rows(schema.RUNS), "unfinished", key)):
+            name = _HELD
+        elif not limit or tx.log_format() < DEPENDENCIES_FORMAT:
             return
         row = QueuedChild(
             namespace=job.namespace,
@@ -111,6 +130,8 @@ def _note_child(tx: Transaction, key: JobKey, queues: dict[QueueKey, _Changed]) 
 
 def _advance(tx: Transaction, queue: QueueKey, changed: _Changed) -> list[QueuedChild]:
     """Return the rows to write, in order: children that join the queue, and waiting children that get a slot."""
+    if queue[-1] == _HELD:
+        return changed.joined
     rows = tx.rows(QUEUED_CHILDREN)
     waiting = rows.count("waiting", queue)
     if not waiting and not changed.joined:

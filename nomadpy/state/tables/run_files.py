@@ -1,5 +1,6 @@
 """Reads and writes for the blobs of run files, and for the results that clients report."""
 
+import itertools
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
@@ -21,11 +22,12 @@ from nomadpy.models.jobs.run_files import (
 )
 from nomadpy.models.nodes.node import supports_run_files
 from nomadpy.models.statuses import CLIENT_TERMINAL
-from nomadpy.runtime.errors import ConflictError, InvalidRequestError
-from nomadpy.state.engine.table import LAST_CHARACTER, Amounts, between
+from nomadpy.runtime.errors import ConflictError, DefiniteError, InvalidRequestError
+from nomadpy.state.engine.table import LAST_CHARACTER, Amounts, between, ordered
 from nomadpy.state.engine.transaction import Transaction
 from nomadpy.state.reads import Reads
-from nomadpy.state.schema import ALLOC_RESULTS, RUN_BLOBS
+from nomadpy.state.schema import ALLOC_RESULTS, RUN_BLOBS, RUNS, JobKey, RunPhase
+from nomadpy.state.tables.run_limits import RETRY_AFTER_S
 
 _NOTHING = ReportedResult()
 _SHARE_RATIO = 4
@@ -34,6 +36,7 @@ _SHARE_RATIO = 4
 This is the dynamic threshold that switches use for shared packet buffers. It needs no count of the jobs that may come.
 """
 _ADVICE = "delete finished runs with `nomadpy runs delete` and wait two minutes"
+_SAMPLED_RESULTS = 20
 
 
 def result_of(reads: Reads, alloc_id: str) -> AllocResult:
@@ -93,6 +96,61 @@ def _room(used: Amounts, unit: str, limit: int, *, is_stdout: bool, owner: str) 
         return max(free, 0)
     owned = used.get(job_account(owner) + unit, 0)
     return max((_SHARE_RATIO * free - owned) // (_SHARE_RATIO + 1), 0)
+
+
+def check_room_for_run(reads: Reads, job: JobKey, limit_bytes: int) -> None:
+    """Reject a run whose result could probably not be stored, judging by the job's last results.
+
+    Raises an error with status 429 if the job's unfinished runs need the room, and otherwise with status 413.
+    """
+    namespace, job_id = job
+    if not reads.rows(RUN_BLOBS).total(namespace).get(job_account(job_id) + "blobs"):
+        return
+    rows = reads.rows(RUNS)
+    finished = (*job, RunPhase.FINISHED)
+    newest_first = ordered(rows, RUNS, "turn").between(finished, (*finished, float("inf")))
+    results = [
+        row.run for row in itertools.islice(newest_first.rows(falling=True), _SAMPLED_RESULTS)
+    ]
+    unfinished = sum(
+        rows.count("phase", (*job, phase)) for phase in (RunPhase.QUEUED, RunPhase.RUNNING)
+    )
+    # Only a warm run fails if its stdout cannot be stored. Other runs also have it in their logs.
+    stdout = [
+        [
+            task.stdout_file
+            for instance in run.instances
+            for task in instance.tasks
+            if task.stdout_file
+        ]
+        for run in results
+        if not run.run_job_id
+    ]
+    outputs = [[file for instance in run.instances for file in instance.outputs] for run in results]
+    for is_stdout, samples in ((False, outputs), (True, stdout)):
+        # Identical contents are stored once.
+        sizes = {file.digest: file.size for files in samples for file in files if file.size}
+        if is_stdout and not sizes:
+            continue
+        share = 1 / max(sum(1 for files in samples if files), 1)
+        needed_bytes = sum(sizes.values()) * share
+        needed_blobs = len(sizes) * share
+        room_bytes, room_blobs = room(
+            reads, namespace, limit_bytes, is_stdout=is_stdout, owner=job_id
+        )
+        fitting = min(room_bytes / (needed_bytes or 1), room_blobs / (needed_blobs or 1))
+        if fitting < 1 or (sizes and fitting < unfinished + 1):
+            raise _no_room_for_run(job, is_temporary=fitting >= 1)
+
+
+def _no_room_for_run(job: JobKey, *, is_temporary: bool) -> DefiniteError:
+    namespace, job_id = job
+    cause = f'job "{job_id}" has no room for the files of another run in its share of namespace "{namespace}"'
+    advice = f"delete older results with `nomadpy runs delete -older-than 24h {job_id}` and wait two minutes, or shorten its retention"
+    if is_temporary:
+        message = f"{cause}; try again when its other runs have finished, {advice}"
+        return DefiniteError(message, status=429, subcode="files-full", retry_after_s=RETRY_AFTER_S)
+    return ConflictError(f"{cause}; {advice}", status=413, subcode="files-full")
 
 
 def check_quota(

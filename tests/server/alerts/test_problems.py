@@ -61,6 +61,7 @@ from tests.support.server.run_fleet import ONE_RETRY, Fleet
 from tests.support.server.run_world import work
 from tests.support.server.server_world import job, rolling, running
 from tests.support.server.volume_storage import storage
+from tests.support.server.worker_world import worker_pool
 
 DAILY = BackupPolicy(schedule="0 3 * * *")
 NO_RETRY = {"ReschedulePolicy": {"Attempts": 0, "Unlimited": False}}
@@ -443,6 +444,16 @@ async def full_archive(start, test):
     advance_clocks(world, 3600)
 
 
+async def broken_worker(start, _):
+    pool = await start(worker_pool(hosts=1))
+    await pool.deploy(Min=2)
+    pool.task_of(min(pool.responding()))[1].is_broken = True
+    for _ in range(8):
+        await pool.result(await pool.start())
+    yield pool.world
+    advance_clocks(pool.world, 3600)
+
+
 async def failing_channel(start, test):
     world = await start(running())
     outbox = Outbox(world, test.receiver)
@@ -463,6 +474,7 @@ CASES = [
     (slow_release, "release-slow", "warning stack/app", "Since release 2"),
     (failed_run, "job-unhealthy", "warning job/web", "last run"),
     (stuck_run, "periodic-run-missed", "warning job/web", "earlier run has not finished"),
+    (broken_worker, "worker-replaced", "warning job/work", "kept failing runs"),
     (full_archive, "results-deleted-early", "warning namespace/default", 'job "work"'),
     (lost_node, "node-lost", "critical host/n0", "is down"),
     (lost_server, "server-lost", "critical host/", "not responding"),

@@ -183,6 +183,7 @@ ROWS = [
         400,
         query="state=none",
     ),
+    Row("PUT POST", "/v1/job/{job}/runs/delete", f"{_SUBMIT}|namespace:purge-job", 400),
     Row("GET", "/v1/run/none", "namespace:read-job", 404),
     Row("GET HEAD", "/v1/run/none/output", "namespace:read-fs", 404, query="name=none"),
     Row("GET HEAD", "/v1/run/none/stdout", "namespace:read-logs|namespace:read-fs", 404),

@@ -926,6 +926,7 @@ COMMANDS: list[c.Command] = [
     ),
     c.RestartDelete(id="0123abcd"),
     DirectorySet(record=DirectoryRecord(name="acme", created={"namespace/staging": "12"})),
+    c.RunsRelease(run_ids=["r1"], hold="time"),
 ]
 
 

@@ -41,6 +41,7 @@ _RUN_FORM: Schema = {
         **dict.fromkeys(("Count", "Retries", "Priority", "CPU", "MemoryMB"), _TYPES["int"]),
         "TimeLimit": {"type": "string", "description": "A duration, such as `10m`."},
         "StartWithin": {"type": "string", "description": "A duration, such as `90s`."},
+        "NotBefore": {"type": "string", "description": "A time, such as `2030-01-31T09:00:00Z`."},
         "Payload": {"type": "string", "description": "In Base64."},
         "InputsFrom": {
             "type": "string",

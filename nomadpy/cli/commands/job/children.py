@@ -21,8 +21,10 @@ from nomadpy.cli.progress.follow import Follower
 from nomadpy.cli.progress.runs import RunScreen
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_bytes
+from nomadpy.models import gotime
 from nomadpy.models.jobs.run import GENERATED_KEY_PREFIX, Run, RunRequest
 from nomadpy.models.jobs.run_outputs import parse_output
+from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import size
 
@@ -47,6 +49,11 @@ _RUN_FLAGS = (
         "start-within",
         "Give up if the run is still queued after this long, such as 90s.",
         "duration",
+    ),
+    text(
+        "not-before",
+        "Do not start before a time such as 2030-01-31T09:00:00Z, or a delay such as 10m.",
+        "time",
     ),
     number("retries", "How often to retry a failed instance."),
     number("cpu", "The task's CPU, in MHz."),
@@ -153,6 +160,7 @@ def _run_request(call: Call) -> RunRequest:
         count=options.number("count"),
         time_limit=_duration_ns(call, "time-limit"),
         start_within=_duration_ns(call, "start-within"),
+        not_before=_not_before_ns(call),
         retries=options.number("retries"),
         priority=options.number("priority"),
         cpu=options.number("cpu"),
@@ -167,6 +175,20 @@ def _duration_ns(call: Call, flag: str) -> int | None:
     if duration_ns is None:
         raise UsageError(f"-{flag} must be a duration such as 90s or 2h")
     return duration_ns
+
+
+def _not_before_ns(call: Call) -> int | None:
+    if "not-before" not in call.options.given:
+        return None
+    value = call.options.text("not-before")
+    if (delay_ns := duration_or_none(value)) is not None:
+        return SystemClock().now_ns() + delay_ns
+    try:
+        return gotime.to_ns(value)
+    except (ValueError, TypeError, OverflowError) as cause:
+        raise UsageError(
+            "-not-before must be a time such as 2030-01-31T09:00:00Z, or a delay such as 10m"
+        ) from cause
 
 
 def _named_input(argument: str) -> tuple[str, str]:

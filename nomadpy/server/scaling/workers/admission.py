@@ -3,18 +3,19 @@
 from collections.abc import Iterable
 
 from nomadpy.feature_state.warm_runs import WarmRunStart
+from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.children import check_dispatch
 from nomadpy.jobspec.run_policy import check_overrides
 from nomadpy.jobspec.workers import warm_run
 from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.run import RunRequest
+from nomadpy.models.jobs.run import HOLDS_FORMAT, RunPolicy, RunRequest, Workers
 from nomadpy.models.jobs.workers import JOB_SUFFIX, runs_workers, workers_of
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.extensions import AdmissionRule, Submission
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.tables import run_limits
+from nomadpy.state.tables import run_files, run_limits
 
 _RUN_BYTES = 4000
 _BYTES_PER_CHARACTER = 4
@@ -42,6 +43,7 @@ def start_command(core: Core, parent: Job, request: RunRequest) -> WarmRunStart 
     size = _RUN_BYTES + _BYTES_PER_CHARACTER * characters + len(payload)
     # A full queue is rejected here too, so that a flood writes nothing.
     run_limits.check_room(core.snapshot(), job, parent.run_policy, size)
+    run_files.check_room_for_run(core.snapshot(), job, core.settings.run_files_limit_mb << 20)
     return WarmRunStart(
         run_id=core.entropy.uuid(),
         job=job,
@@ -59,6 +61,23 @@ def stop_problem(snapshot: Snapshot, job: Job) -> str:
     if parent is None or parent.stop or workers_of(parent) is None:
         return ""
     return f'the servers keep these workers running for job "{parent.id}"; stop that job instead'
+
+
+class NewRunSettings(AdmissionRule):
+    """Rejects the settings that an older server would drop."""
+
+    def errors(self, job: Job, submission: Submission) -> Iterable[str]:
+        """See AdmissionRule."""
+        policy = job.run_policy or RunPolicy()
+        block = policy.workers or Workers()
+        log_format = submission.snapshot.log_format()
+        for name, value in (
+            ("runs max_rate", policy.max_rate),
+            ("workers batch_size", block.batch_size),
+            ("workers max_runs", block.max_runs),
+        ):
+            if value and log_format < HOLDS_FORMAT:
+                yield needs_finalization(name, HOLDS_FORMAT, log_format)
 
 
 class WorkerJobName(AdmissionRule):

@@ -6,6 +6,7 @@ from nomadpy.feature_state.warm_runs import WORKERS, WorkersReport
 from nomadpy.models.calls.base import IndexReply
 from nomadpy.models.calls.runs import Assignment, Assignments, WorkerPoll, WorkerReport
 from nomadpy.models.jobs.run import RunRequest, StoredRun, WarmRun
+from nomadpy.models.jobs.workers import Worker
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import workers
 from nomadpy.runtime.errors import NotFoundError
@@ -50,7 +51,7 @@ class WorkerEndpoints:
         while True:
             reply = news(core.snapshot(), request)
             remaining_s = deadline_s - core.clock.monotonic()
-            if reply.runs or reply.has_ended or remaining_s <= 0:
+            if reply.runs or reply.fault or reply.has_ended or remaining_s <= 0:
                 return reply
             changed.clear()
             watch = core.store.watch(keys, lambda _: changed.set())
@@ -62,24 +63,33 @@ class WorkerEndpoints:
 
 
 def _is_current(snapshot: Snapshot, request: WorkerPoll) -> bool:
-    """Whether a session is still valid. A restore ends every session, because it brings back finished runs."""
     worker = snapshot.rows(WORKERS).get(request.alloc_id)
-    if worker is None or worker.session != request.session:
-        return False
+    return worker is not None and worker.session == request.session and _is_valid(snapshot, worker)
+
+
+def _is_valid(snapshot: Snapshot, worker: Worker) -> bool:
+    """A restore ends every session, because it brings back finished runs."""
     return worker.index >= snapshot.table_index(RESTORED)
 
 
 def news(snapshot: Snapshot, request: WorkerPoll) -> Assignments:
     """Return what a worker has not been told yet."""
     rows = select(snapshot.rows(RUNS), "worker", request.alloc_id)
-    if not _is_current(snapshot, request):
-        return Assignments(index=snapshot.index, has_ended=True, is_busy=bool(rows))
+    worker = snapshot.rows(WORKERS).get(request.alloc_id)
+    if worker is None or not _is_current(snapshot, request):
+        can_resume = worker is not None and _is_valid(snapshot, worker)
+        session = worker.session if worker and can_resume else ""
+        return Assignments(
+            index=snapshot.index, has_ended=True, is_busy=bool(rows), session=session
+        )
     runs = [
         _assignment(snapshot, row, row.warm)
         for row in rows
         if row.warm is not None and row.warm.index > request.after_index
     ]
-    return Assignments(index=snapshot.index, runs=runs)
+    return Assignments(
+        index=snapshot.index, runs=runs, fault=worker.fault if request.wants_fault else ""
+    )
 
 
 def _assignment(snapshot: Snapshot, row: StoredRun, warm: WarmRun) -> Assignment:

@@ -4,10 +4,11 @@ import asyncio
 
 from nomadpy.feature_state import warm_runs
 from nomadpy.feature_state.warm_runs import WORKERS, WarmQueueAdvance
-from nomadpy.fsm.commands import JobDeregister, JobRegister
+from nomadpy.fsm.commands import AllocTransition, JobDeregister, JobRegister
+from nomadpy.models.allocations.allocation import DesiredTransition
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import Workers
-from nomadpy.models.jobs.workers import runs_workers, workers_of
+from nomadpy.models.jobs.workers import Worker, runs_workers, workers_of
 from nomadpy.runtime import logs
 from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
@@ -15,12 +16,12 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
-from nomadpy.server.scaling.workers.pool import Demand, Pool, needed_workers
+from nomadpy.server.scaling.workers.pool import Demand, Pool, needed_workers, runnable
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.runs.cancellation import cancel_runs
 from nomadpy.state.engine.changes import ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.engine.table import select
+from nomadpy.state.engine.table import select, values
 from nomadpy.state.schema import JOBS, RUNS, JobKey
 from nomadpy.state.tables.runs import is_worker_lost
 
@@ -29,6 +30,8 @@ log = logs.get(__name__)
 MIN_INTERVAL_S = 0.25
 MAX_INTERVAL_S = 1.0
 """How often the loop looks for lost and idle workers. It sleeps while no job has any."""
+REPLACE_AFTER_S = 2.0
+"""How long a worker that must restart can take to finish its runs, before another starts in its place."""
 _RESUMED_PER_ENTRY = 500
 
 
@@ -47,16 +50,19 @@ class WorkerKeeper(Duty):
         """The highest number of unfinished runs since the last round. Short runs come and go between rounds."""
         self._delayed_s: dict[tuple[str, int], float] = {}
         """By run and execution, when its retry delay ends."""
+        self._leaving_s: dict[str, float] = {}
+        """By session, when a worker was first seen waiting for its runs to restart."""
 
     def changed(self, changes: ChangeSet) -> None:
         """See Duty."""
         for change in changes.changes:
             row = change.before if change.after is None else change.after
-            if change.table == RUNS.name and change.before is None and row.warm is not None:
-                job = (row.run.namespace, row.run.job_id)
-                unfinished = self._core.snapshot().rows(RUNS).count("warm", job)
-                self._most_runs[job] = max(self._most_runs.get(job, 0), unfinished)
-                self._wake.set()
+            if change.table == RUNS.name:
+                if row.warm is not None and (change.before is None or change.before.hold):
+                    job = (row.run.namespace, row.run.job_id)
+                    runs = runnable(self._core.snapshot(), job)
+                    self._most_runs[job] = max(self._most_runs.get(job, 0), runs)
+                    self._wake.set()
             elif change.table == WORKERS.name or (change.table == JOBS.name and workers_of(row)):
                 self._wake.set()
 
@@ -65,6 +71,7 @@ class WorkerKeeper(Duty):
         self._demands = {}
         self._most_runs = {}
         self._delayed_s = {}
+        self._leaving_s = {}
 
     async def run(self) -> None:
         """See Duty."""
@@ -85,8 +92,11 @@ class WorkerKeeper(Duty):
         most_runs = self._most_runs
         self._most_runs = {}
         resumed = self._resumed()
+        outgoing = self._outgoing()
         for job in jobs:
             try:
+                for worker in outgoing.get(job, ()):
+                    await self._replace(worker)
                 await self._advance(job, resumed.get(job, {}))
                 await self._scale(job, most_runs.get(job, 0))
             except NomadError as error:
@@ -107,11 +117,51 @@ class WorkerKeeper(Duty):
         self._delayed_s = delayed_s
         return resumed
 
+    def _outgoing(self) -> dict[JobKey, list[Worker]]:
+        """Return the workers that are broken, or whose restart would keep the queue waiting."""
+        snapshot = self._core.snapshot()
+        now_s = self._core.clock.monotonic()
+        workers = values(snapshot.rows(WORKERS))
+        self._leaving_s = {
+            worker.session: self._leaving_s.get(worker.session, now_s)
+            for worker in workers
+            if worker.wants_replacement and snapshot.runs_at_worker(worker.alloc_id)
+        }
+        outgoing: dict[JobKey, list[Worker]] = {}
+        for worker in workers:
+            if (
+                worker.fault
+                or now_s - self._leaving_s.get(worker.session, now_s) >= REPLACE_AFTER_S
+            ):
+                outgoing.setdefault((worker.namespace, worker.job_id), []).append(worker)
+        return outgoing
+
+    async def _replace(self, worker: Worker) -> None:
+        core = self._core
+        alloc = core.snapshot().alloc(worker.alloc_id)
+        job = core.snapshot().job(alloc.namespace, alloc.job_id) if alloc else None
+        if alloc is None or job is None or alloc.desired_status != "run":
+            return
+        if alloc.desired_transition is not None and alloc.desired_transition.migrate:
+            return
+        if worker.fault:
+            log.warning(
+                "replacing broken worker",
+                job_id=worker.job_id,
+                alloc_id=alloc.id,
+                cause=worker.fault,
+            )
+        evaluation = new_evaluations.for_job(
+            job, "alloc-stop", entropy=core.entropy, now_ns=core.clock.now_ns()
+        )
+        transitions = {alloc.id: DesiredTransition(migrate=True)}
+        await core.propose(AllocTransition(transitions=transitions, evaluations=[evaluation]))
+
     async def _advance(self, job: JobKey, resumed: dict[str, int]) -> None:
         snapshot = self._core.snapshot()
         workers = snapshot.rows(WORKERS).members("job", job)
         has_lost = any(is_worker_lost(snapshot, alloc_id) for alloc_id in workers)
-        if resumed or has_lost or warm_runs.assignments(snapshot, job):
+        if resumed or has_lost or warm_runs.assignments(snapshot, job, self._core.clock.now_ns()):
             await self._core.propose(WarmQueueAdvance(job=job, resumed=resumed))
 
     async def _scale(self, job: JobKey, most_runs: int) -> None:
@@ -120,7 +170,9 @@ class WorkerKeeper(Duty):
         if settings is None:
             await self._shut_down(job, pool)
             return
-        count = self._count(job, pool, settings, max(most_runs, pool.unfinished))
+        count = self._count(
+            job, pool, settings, max(most_runs, runnable(self._core.snapshot(), job))
+        )
         if child := pool.revised_child(count):
             await self._register(child, pool.child.job_modify_index if pool.child else 0)
 

@@ -13,6 +13,7 @@ from nomadpy.models.jobs.run import Workers
 from nomadpy.models.jobs.workers import runs_workers, workers_of
 from nomadpy.state.reads import Reads
 from nomadpy.state.schema import JOB_HEALTH, RUNS, JobKey
+from nomadpy.state.tables import run_holds
 
 
 class Pool(NamedTuple):
@@ -84,7 +85,12 @@ class Pool(NamedTuple):
 
 def needed_workers(settings: Workers, runs: int) -> int:
     """Return how many workers this many unfinished runs call for."""
-    return max(settings.min, min(settings.max, math.ceil(runs / settings.concurrency)))
+    return max(settings.min, min(settings.max, math.ceil(runs / settings.capacity)))
+
+
+def runnable(reads: Reads, job: JobKey) -> int:
+    """Return how many of a job's runs have a worker or need one."""
+    return reads.rows(RUNS).count("warm", job) - run_holds.held(reads, job)
 
 
 class Demand:

@@ -12,12 +12,18 @@ from msgspec.structs import replace
 
 from nomadpy.models.allocations.allocation import Allocation, alloc_index
 from nomadpy.models.allocations.terminal_status import client_terminal
-from nomadpy.models.calls.runs import LOG_PIECE_BYTES, LogPosition, LogRead, NodeLogRead
-from nomadpy.models.jobs.run import QUEUED, Run, RunInstance, RunTask
+from nomadpy.models.calls.runs import (
+    LOG_PIECE_BYTES,
+    LogPosition,
+    LogRead,
+    NodeLogRead,
+    WorkerOutputRead,
+)
+from nomadpy.models.jobs.run import QUEUED, SUCCEEDED, Run, RunInstance, RunTask, WarmRun
 from nomadpy.models.jobs.run_files import MAX_STDOUT_BYTES
 from nomadpy.models.jobs.run_outputs import RunLog
 from nomadpy.rpc.dispatch import CallContext
-from nomadpy.rpc.methods import run_files
+from nomadpy.rpc.methods import run_files, workers
 from nomadpy.runtime.backoff import doubled
 from nomadpy.runtime.errors import (
     InvalidRequestError,
@@ -35,16 +41,24 @@ from nomadpy.state.schema import RUNS
 
 MAX_WAIT_S = 30.0
 NODE_TIMEOUT_S = 5.0
+NODE_WAIT_S = 3.0
+"""How long a warm worker's node waits for more output."""
 FIRST_POLL_S = 0.1
 MAX_POLL_S = 1.0
 _RESULT = "result"
 _CURSOR = re.compile(rf"({_RESULT}|[0-9a-f-]{{36}})\.([0-9]{{1,9}})\.([0-9]{{1,15}})")
 _ROTATED = "log rotation deleted part of it before it was read"
+_RESTARTED = (
+    "that execution did not finish, so the run is executed again and its output starts over"
+)
 _SELECT_ONE = "select one by index, group or task"
 
 
 class _Cursor(NamedTuple):
-    """source: an allocation's ID, _RESULT, or "" before the first byte of an attempt."""
+    """source: an allocation's ID, _RESULT, or "" before the first byte of an attempt.
+
+    For a warm worker, the position's file is the number of the execution.
+    """
 
     source: str = ""
     position: LogPosition = LogPosition(0, 0)
@@ -73,9 +87,10 @@ class RunFollowing:
         run_id = request.run_id
         idle_polls = 0
         while True:
-            run = access.find_run(
+            row = access.find_run(
                 self._core.snapshot(), rights, namespace, run_id, access.READ_LOGS
-            ).run
+            )
+            run = row.run
             run_id = run.id
             if run.finished:
                 return await self._from_finished(run, request, cursor)
@@ -85,7 +100,11 @@ class RunFollowing:
                 lambda _, changed=changed: changed.set(),  # type: ignore[misc]
             )
             try:
-                log = await self._from_unfinished(run, request, cursor)
+                if row.warm is not None:
+                    wait_s = min(max(deadline - loop.time(), 0), NODE_WAIT_S)
+                    log = await self._from_worker(run, row.warm, cursor, wait_s, changed)
+                else:
+                    log = await self._from_unfinished(run, request, cursor)
                 pause_s = deadline - loop.time()
                 if log.data or log.problem or pause_s <= 0:
                     return log
@@ -93,9 +112,47 @@ class RunFollowing:
                 if run.run_job_id and run.state != QUEUED:
                     pause_s = min(pause_s, doubled(FIRST_POLL_S, MAX_POLL_S, idle_polls))
                     idle_polls += 1
+                elif row.warm is not None and row.warm.worker:
+                    pause_s = min(pause_s, FIRST_POLL_S)
                 await wait_at_most(changed, pause_s)
             finally:
                 watch.cancel()
+
+    async def _from_worker(
+        self, run: Run, warm: WarmRun, cursor: _Cursor, wait_s: float, changed: asyncio.Event
+    ) -> RunLog:
+        """Return what a worker has sent since the cursor. The result has all of it, so a silent node only delays it."""
+        if cursor.source and (not warm.worker or cursor.position.file != warm.executions):
+            return _restarted(run)
+        nothing = RunLog(run_id=run.id, cursor=str(cursor))
+        if not warm.worker:
+            return nothing
+        request = WorkerOutputRead(
+            alloc_id=warm.worker,
+            run_id=run.id,
+            execution=warm.executions,
+            offset=cursor.position.offset,
+            wait_s=wait_s,
+        )
+
+        async def read() -> RunLog:
+            try:
+                piece = await self._router.call(
+                    workers.READ_OUTPUT, request, timeout_s=NODE_TIMEOUT_S
+                )
+            except NomadError:
+                await asyncio.sleep(min(wait_s, MAX_POLL_S))
+                return nothing
+            end = _Cursor(warm.worker, piece.end) if piece.data else cursor
+            return RunLog(run_id=run.id, data=piece.data, cursor=str(end), has_more=piece.has_more)
+
+        async with asyncio.TaskGroup() as group:
+            reading = group.create_task(read(), name="read worker output")
+            waiting = group.create_task(changed.wait(), name="wait for run")
+            await asyncio.wait((reading, waiting), return_when=asyncio.FIRST_COMPLETED)
+            reading.cancel()
+            waiting.cancel()
+        return nothing if reading.cancelled() else reading.result()
 
     async def _from_unfinished(self, run: Run, request: LogRead, cursor: _Cursor) -> RunLog:
         attempts, task = _attempts(self._core.snapshot(), run, request)
@@ -114,6 +171,13 @@ class RunFollowing:
         return RunLog(run_id=run.id, cursor=str(cursor))
 
     async def _from_finished(self, run: Run, request: LogRead, cursor: _Cursor) -> RunLog:
+        if not run.run_job_id and cursor.source not in ("", _RESULT):
+            if run.state != SUCCEEDED:
+                problem = f'it is incomplete, because the run ended with the state "{run.state}"'
+                return RunLog(run_id=run.id, finished=True, problem=problem)
+            if cursor.position.file != run.instances[0].attempts:
+                return _restarted(run)
+            cursor = _Cursor(_RESULT, LogPosition(0, cursor.position.offset))
         recorded = _recorded(run, request)
         if recorded is None:
             return RunLog(run_id=run.id, finished=True)
@@ -200,6 +264,10 @@ def _parse_cursor(text: str) -> _Cursor:
     if (match := _CURSOR.fullmatch(text)) is None:
         raise InvalidRequestError("cursor must be the Cursor of the previous response")
     return _Cursor(match[1], LogPosition(int(match[2]), int(match[3])))
+
+
+def _restarted(run: Run) -> RunLog:
+    return RunLog(run_id=run.id, has_more=True, problem=_RESTARTED, restarted=True)
 
 
 def _unavailable(error: NomadError) -> NomadError:

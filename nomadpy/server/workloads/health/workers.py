@@ -69,7 +69,12 @@ def _responding(snapshot: Snapshot, job: Job) -> int:
     for worker in select(snapshot.rows(WORKERS), "job", (job.namespace, job.id)):
         alloc = snapshot.alloc(worker.alloc_id)
         settings = workers_of(alloc.job) if alloc and alloc.desired_status == "run" else None
-        if worker.is_accepting and settings and settings.parent_index >= job.job_modify_index:
+        if (
+            worker.is_accepting
+            and not worker.fault
+            and settings
+            and settings.parent_index >= job.job_modify_index
+        ):
             count += 1
     return count
 

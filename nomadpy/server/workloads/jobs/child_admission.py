@@ -27,7 +27,7 @@ from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.job_admission.admission import check_registration_enabled
 from nomadpy.server.workloads.job_admission.namespace_rules import rule_errors
-from nomadpy.state.tables import run_limits
+from nomadpy.state.tables import run_files, run_limits
 
 MAX_META_BYTES = 16 << 10
 _QUEUED_RUN_BYTES = 20_000
@@ -81,7 +81,7 @@ async def admit_run(
     )
     check_has_work(plain)
     child = with_overrides(plain, request, core.settings.job_max_priority)
-    if replace(request, meta=None, payload=None) != RunRequest():
+    if replace(request, meta=None, payload=None, not_before=None) != RunRequest():
         # Overrides must not get around the rules that the job passed when it was registered.
         if errors := count_errors(child, core.settings.job_max_count):
             raise InvalidRequestError(errors[0])
@@ -114,6 +114,8 @@ def start_command(core: Core, child: Job) -> commands.RunStart:
     """Return the command that starts a run. A full queue is rejected here too, so that a flood writes nothing."""
     size = _QUEUED_RUN_BYTES + 2 * len(msgspec.msgpack.encode(child))
     run_limits.check_queue(core.snapshot(), child, size)
+    limit_bytes = core.settings.run_files_limit_mb << 20
+    run_files.check_room_for_run(core.snapshot(), (child.namespace, child.parent_id), limit_bytes)
     evaluation = new_evaluations.for_job(
         child, "job-register", entropy=core.entropy, now_ns=core.clock.now_ns()
     )

@@ -12,10 +12,13 @@ from nomadpy.models.jobs.run import StoredRun
 from nomadpy.rpc.authorization import Needs, granted
 from nomadpy.rpc.denials import denies_runs, denies_some_runs, launcher_of, reject_denied_runs
 from nomadpy.rpc.methods import runs
-from nomadpy.runtime.errors import NotFoundError
+from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
 from nomadpy.server.kernel.reads.job_secrets import READ_SECRETS
 from nomadpy.state.engine.snapshot import Snapshot
+from nomadpy.state.engine.table import prefixed
+from nomadpy.state.schema import RUNS
 
+MIN_PREFIX = 8
 START = runs.SUBMIT.needs
 CANCEL = runs.CANCEL.needs
 DELETE = runs.DELETE.needs
@@ -60,11 +63,12 @@ def require_access(
 def find_run(
     snapshot: Snapshot, rights: Rights, namespace: str, run_id: str, needs: Needs
 ) -> StoredRun:
-    """Return a run by its ID, or the newest run of the batch job with that ID in `namespace`.
+    """Return a run by its ID or a prefix of it, or the newest run of the batch job with that ID in `namespace`.
 
     Raises NotFoundError or PermissionDeniedError. Neither reveals whether a run that the caller cannot read exists.
     """
     row = snapshot.run(run_id) or snapshot.newest_run(namespace, run_id)
+    row = row or _by_prefix(snapshot, rights, namespace, run_id)
     if row is not None:
         job = (row.run.namespace, row.run.job_id)
         if has_access(snapshot, rights, *job, needs):
@@ -74,6 +78,21 @@ def find_run(
     is_per_job = isinstance(rights, WorkloadRights) or rights.allows("runs:some")
     if is_per_job or granted(needs, rights, namespace):
         raise NotFoundError(
-            "run not found; the ID must be complete, and a result may have expired or been deleted"
+            f"run not found; give at least {MIN_PREFIX} characters of its ID, or all of them for an older result, which may "
+            "also have expired or been deleted"
         )
     raise refusal(needs, namespace)
+
+
+def _by_prefix(snapshot: Snapshot, rights: Rights, namespace: str, prefix: str) -> StoredRun | None:
+    """The archive finds runs by a hash of their ID, so it cannot be searched."""
+    if len(prefix) < MIN_PREFIX or snapshot.job(namespace, prefix) is not None:
+        return None
+    rows = [
+        row
+        for row in prefixed(snapshot.rows(RUNS), prefix)
+        if has_access(snapshot, rights, row.run.namespace, row.run.job_id, READ)
+    ]
+    if len(rows) > 1:
+        raise InvalidRequestError(f"several runs start with {prefix}; give more of the ID")
+    return rows[0] if rows else None

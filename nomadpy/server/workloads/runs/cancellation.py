@@ -56,6 +56,14 @@ async def cancel_runs(
     return canceled
 
 
+def is_only_queued(call: Write) -> bool:
+    """Whether a request spares the runs that have started. Raises InvalidRequestError."""
+    state = call.flags.get("state", "")
+    if state not in ("", QUEUED):
+        raise InvalidRequestError(f'state must be "{QUEUED}", or omitted to cancel every run')
+    return state == QUEUED
+
+
 class BulkCancellation:
     """The RPC handler."""
 
@@ -69,9 +77,7 @@ class BulkCancellation:
         core = self._core
         job = (single(call.options), call.id)
         access.require_access(core.snapshot(), context.principal.rights, *job, access.CANCEL)
-        state = call.flags.get("state", "")
-        if state not in ("", QUEUED):
-            raise InvalidRequestError(f'state must be "{QUEUED}", or omitted to cancel every run')
+        only_queued = is_only_queued(call)
         await self._queries.consistent()
         rows = core.snapshot().rows(RUNS)
         if core.snapshot().job(*job) is None and not rows.count("job", job):
@@ -82,9 +88,9 @@ class BulkCancellation:
             row.run
             for phase in (RunPhase.QUEUED, RunPhase.RUNNING)
             for row in by_turn.between((*job, phase), (*job, phase + 1)).rows(falling=True)
-            if state in ("", row.run.state)
+            if row.run.state == QUEUED or not only_queued
         ]
-        canceled = await cancel_runs(core, selected, only_queued=state == QUEUED)
+        canceled = await cancel_runs(core, selected, only_queued=only_queued)
         return written({"Canceled": canceled}, core.snapshot().index)
 
 

@@ -6,12 +6,13 @@ from collections.abc import Iterable
 
 import msgspec
 
-from nomadpy.models.jobs.run import HistoryKey, RunSegment, StoredRun
+from nomadpy.models.jobs.run import QUEUED, RUNNING, SUCCEEDED, HistoryKey, RunSegment, StoredRun
+from nomadpy.runtime.errors import NotFoundError
 from nomadpy.runtime.event_loop.task_pacing import IN_ONE_STEP
 from nomadpy.state.archived_runs import history_key, runs_in
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import ordered, select
-from nomadpy.state.schema import RUN_SEGMENTS, RUNS, JobKey
+from nomadpy.state.schema import RUN_SEGMENTS, RUNS, JobKey, RunPhase
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +41,19 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
         return (segment.last, segment.first) if self.newest_first else (segment.first, segment.last)
 
 
+def require_history(snapshot: Snapshot, job: JobKey) -> None:
+    """Raise NotFoundError unless the job exists or has left results."""
+    has_runs = snapshot.rows(RUNS).count("job", job) or snapshot.rows(RUN_SEGMENTS).count(
+        "job", job
+    )
+    if snapshot.job(*job) is None and not has_runs:
+        namespace, job_id = job
+        raise NotFoundError(
+            f'job "{job_id[:200]}" not found in namespace "{namespace[:128]}"; '
+            "a Compose service's job is named STACK-SERVICE"
+        )
+
+
 async def list_runs(snapshot: Snapshot, listing: Listing) -> list[StoredRun]:
     """Return the first runs of a listing. Segments overlap, because runs do not finish in the order of their creation."""
     page = await _unarchived(snapshot, listing)
@@ -55,9 +69,17 @@ async def list_runs(snapshot: Snapshot, listing: Listing) -> list[StoredRun]:
 
 
 async def _unarchived(snapshot: Snapshot, listing: Listing) -> list[StoredRun]:
-    job = listing.job
-    history = ordered(snapshot.rows(RUNS), RUNS, "history").between(job, (*job, float("inf")))
-    start = (*job, *listing.start) if listing.start else None
+    table = snapshot.rows(RUNS)
+    if listing.state in (QUEUED, RUNNING):
+        phase = RunPhase.QUEUED if listing.state == QUEUED else RunPhase.RUNNING
+        unfinished = filter(listing.includes, select(table, "phase", (*listing.job, phase)))
+        return sorted(unfinished, key=history_key, reverse=listing.newest_first)[: listing.limit]
+    # Most runs succeed, so the other results have an order of their own.
+    is_rare = listing.state not in ("", SUCCEEDED)
+    prefix = (*listing.job, listing.state) if is_rare else listing.job
+    history = ordered(table, RUNS, "unsuccessful" if is_rare else "history")
+    history = history.between(prefix, (*prefix, float("inf")))
+    start = (*prefix, *listing.start) if listing.start else None
     page: list[StoredRun] = []
     rows = history.rows(start, falling=listing.newest_first)
     while len(page) < listing.limit and (step := list(itertools.islice(rows, IN_ONE_STEP))):

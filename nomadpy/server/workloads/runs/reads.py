@@ -9,7 +9,7 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.jobs.run import STATES, StoredRun
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import runs
-from nomadpy.runtime.errors import InvalidRequestError, NotFoundError
+from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.event_loop.task_pacing import in_steps
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.query import Found
@@ -20,7 +20,7 @@ from nomadpy.server.workloads.runs.access import (
     has_access,
     require_access,
 )
-from nomadpy.server.workloads.runs.history import Listing, list_runs
+from nomadpy.server.workloads.runs.history import Listing, list_runs, require_history
 from nomadpy.server.workloads.runs.views import summary_of, view_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.watch import Key
@@ -89,12 +89,7 @@ class RunReads:
             ),
         )
         snapshot: Snapshot = found.value
-        has_runs = any(snapshot.tables[table.name].count("job", job) for table in _TABLES)
-        if snapshot.job(*job) is None and not has_runs:
-            raise NotFoundError(
-                f'job "{request.id[:200]}" not found in namespace "{options.namespace[:128]}"; '
-                "a Compose service's job is named STACK-SERVICE"
-            )
+        require_history(snapshot, job)
         per_page = min(options.per_page or DEFAULT_PAGE, MAX_PAGE)
         if key := request.flags.get("key"):
             row = _with_key(snapshot, job, key)

@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from nomadpy.acl.permissions import Rights
+from nomadpy.models import gotime
 from nomadpy.models.jobs.dependency_wait import sentence
 from nomadpy.models.jobs.health import FINISHED, UNHEALTHY
 from nomadpy.models.jobs.run import QUEUED, Run, RunInstance, StoredRun
@@ -56,11 +57,18 @@ def _without_logs(instance: RunInstance) -> RunInstance:
 def _with_queue(snapshot: Snapshot, row: StoredRun) -> Run:
     if row.run.state != QUEUED:
         return row.run
+    if row.hold == "time":
+        return replace(row.run, reason=f"waiting until {gotime.from_ns(row.not_before_ns)}")
     turns = snapshot.rows(RUNS).places("turn")
     turn = RUNS.orders["turn"].place(row)
     *queue, _priority, _index, _run_id = turn
     position = turns.rank(turn) - turns.rank(tuple(queue)) + 1
-    return replace(row.run, queue_position=position, reason=_obstacle(snapshot, row.run))
+    reason = (
+        "waiting for its turn under the job's max_rate"
+        if row.hold
+        else _obstacle(snapshot, row.run)
+    )
+    return replace(row.run, queue_position=position, reason=reason)
 
 
 def _obstacle(snapshot: Snapshot, run: Run) -> str:

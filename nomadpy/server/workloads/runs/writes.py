@@ -8,8 +8,10 @@ from msgspec.structs import replace
 
 from nomadpy.feature_state.warm_runs import WarmRunStart
 from nomadpy.fsm import commands
+from nomadpy.fsm.formats import require_format
 from nomadpy.jobspec.canonical.implicit_constraints import INPUT_FILES
 from nomadpy.jobspec.children import relaunched
+from nomadpy.jobspec.run_policy import check_start_time
 from nomadpy.models.calls import Write
 from nomadpy.models.calls.runs import RunRetry, RunSubmit
 from nomadpy.models.envelope import Answer, WriteOptions
@@ -17,6 +19,7 @@ from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.run import (
     CANCELED,
     GENERATED_KEY_PREFIX,
+    HOLDS_FORMAT,
     QUEUED,
     Run,
     RunRequest,
@@ -45,6 +48,7 @@ from nomadpy.server.workloads.jobs.child_admission import (
 )
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.server.workloads.runs import access
+from nomadpy.server.workloads.runs.cancellation import cancel_runs, is_only_queued
 from nomadpy.server.workloads.runs.views import view_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RUNS
@@ -78,7 +82,11 @@ class RunWrites:
         request = replace(
             call.request, meta=call.request.meta or None, payload=call.request.payload or None
         )
-        fingerprint = fingerprint_of(request, inputs)
+        if request.not_before is not None:
+            require_format("NotBefore", HOLDS_FORMAT, snapshot.log_format())
+            check_start_time(request, self._core.clock.now_ns())
+        # A caller that repeats a request may compute its start time again.
+        fingerprint = fingerprint_of(replace(request, not_before=None), inputs)
         # A check can come before the inputs are known.
         expected = None if call.check_only and not inputs else fingerprint
         key = call.idempotency_key
@@ -128,20 +136,22 @@ class RunWrites:
         return self._answer(context, applied.value)
 
     async def cancel(self, context: CallContext, call: Write) -> Answer:
-        """Stop a run. It is canceled once its tasks have exited, unless they finish their work first."""
+        """Stop a run. It is canceled once its tasks have exited, unless they finish their work first (flags: state)."""
         core = self._core
         run = self._find(context, call.id, call.options, access.CANCEL).run
+        only_queued = is_only_queued(call)
         if run.finished and run.state != CANCELED:
             raise ConflictError(f'run {run.id} has already finished with the state "{run.state}"')
         job = core.snapshot().job(run.namespace, run.run_job_id)
-        if not run.run_job_id and not run.finished:
-            await core.propose(commands.RunsCancel(run_ids=[run.id]))
+        if not run.finished and (only_queued or not run.run_job_id):
+            await cancel_runs(core, [run], only_queued=only_queued)
         elif job is not None and not run.finished:
             evaluation = new_evaluations.for_job(
                 job, "job-deregister", entropy=core.entropy, now_ns=core.clock.now_ns()
             )
             command = commands.RunCancel(run_id=run.id, evaluation=evaluation)
             await core.propose(command, request_id=call.options.request_id)
+        if job is not None and not run.finished:
             # A queued run only has to wait for that evaluation, so its caller gets the final state.
             with contextlib.suppress(TimeoutError):
                 await appears(

@@ -374,6 +374,7 @@ EXPECTED: list[tuple[c.Command, str]] = [
     (sample_command(StackDelete), ""),
     (sample_command(c.RunCancel), ""),
     (sample_command(c.RunsCancel), ""),
+    (sample_command(c.RunsRelease), ""),
     (sample_command(WarmRunStart), ""),
     (sample_command(WorkersReport), ""),
     (sample_command(WarmQueueAdvance), ""),
