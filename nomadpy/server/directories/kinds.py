@@ -288,7 +288,7 @@ class Backups(SettingsKind[BackupSpec]):
             self.reject(
                 [
                     f"backups go to {stored.storage.url}, and are not moved to a new destination; "
-                    "to start over there, run `nomadpy backup enable -force` first"
+                    "to start over there, see `nomadpy backup enable -help`"
                 ]
             )
         return replace(
