@@ -65,7 +65,10 @@ class ImageSources:
             uploads, self.unbuilt = known_images.running_images(
                 draft, self._sources, running, state.record.builds
             )
-            return self._replace_tags(uploads)
+            provide = self._replace_tags(uploads)
+            # A deployment would upload these, so no registry must be queried for their names.
+            self.uploaded |= {row.tag for row in self._sources if row.build or row.local_only}
+            return provide
         if sources.saved:
             provide = self._reuse(sources.saved, draft, state)
             if sources.pull:
