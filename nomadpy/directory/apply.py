@@ -75,8 +75,8 @@ def verify(plan: DirectoryPlan, recovery_path: str = "") -> RecoveryTarget | Non
 @if_interrupted(_AGAIN)
 def apply_directory(
     clients: Clients, plan: DirectoryPlan, front_end: FrontEnd, recovery_path: str = ""
-) -> None:
-    """Make the planned changes in order, and stop at the first that fails. Raises CliError."""
+) -> int:
+    """Make the planned changes in order, and return how many had an effect. Raises CliError at the first that fails."""
     writer = ObjectWriter(clients.main, plan.cluster, plan.secrets, verify(plan, recovery_path))
     record = _Record(clients, plan)
     applier = _Applier(clients, plan, front_end, writer)
@@ -104,6 +104,7 @@ def apply_directory(
                 f"The cluster matches the directory, but the last deployment of {in_sentence(failed)} has not succeeded."
             )
         )
+    return applier.count
 
 
 def _batches(changes: Sequence[Change]) -> Iterator[list[Change]]:
@@ -125,25 +126,29 @@ class _Applier:
         self._front_end = front_end
         self._writer = writer
         self._registered: dict[Key, JobRegisterResponse] = {}
+        self.count = 0
 
     def apply(self, step: list[Change]) -> None:
         first = step[0]
         if first.kind == "setting":
             self._writer.apply_settings(step)
         elif first.kind in WORKLOADS:
-            self._apply_workload(self._clients.of(first.key), first)
+            if not self._apply_workload(self._clients.of(first.key), first):
+                return
         else:
             self._writer.apply(first)
+        self.count += len(step)
         for change in step:
             verb = "Submitted" if change.key in self._registered else _DONE[change.action]
             self._clients.main.report(one_line(f'{verb} {change.kind} "{change.name}"'))
 
-    def _apply_workload(self, client: Client, change: Change) -> None:
+    def _apply_workload(self, client: Client, change: Change) -> bool:
+        """Return whether anything changed."""
         cluster = self._plan.cluster
         if change.action == "delete":
             remove = jobs.stop_job if change.kind == "job" else stacks.remove_stack
             remove(client, change)
-            return
+            return True
         row = cluster.declared[change.key]
         if change.kind == "postgres":
             databases.apply_database(client, change, row)
@@ -151,7 +156,8 @@ class _Applier:
             self._registered[change.key] = jobs.register_job(client, change, row)
         else:
             sources = stacks.sources_of(cluster, row, prune=self._plan.prune)
-            stacks.deploy_stack(client, change, sources, self._front_end.deploy_stack)
+            return stacks.deploy_stack(client, change, sources, self._front_end.deploy_stack)
+        return True
 
     def follow_jobs(self) -> None:
         """This comes last, because a job can wait for one that is submitted after it."""

@@ -201,6 +201,8 @@ def plan_pruning(
                 changes.append(replace(change, notes=(note,)))
             else:
                 del remaining[key]
+                if key.kind in WORKLOADS:
+                    change = replace(change, notes=("it is stopped, and its volumes are kept",))
                 changes.append(
                     replace(change, action="delete", version=str(stored[key].modify_index))
                 )

@@ -108,13 +108,14 @@ def _digest(value: object) -> str:
     return hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:12]
 
 
-def deploy_stack(client: Client, change: Change, sources: Sources, deploy: Deploy) -> None:
-    """Build and deploy a stack, unless it has changed since the plan."""
+def deploy_stack(client: Client, change: Change, sources: Sources, deploy: Deploy) -> bool:
+    """Build and deploy a stack, unless it has changed since the plan. Returns False if the builds turn out to change nothing."""
     with DeployLock(client) as lock:
         plan = plan_project(client, sources, lock=lock)
         _require_version(client, plan.state, change)
         if deploy(client, plan.expecting(plan.revision)):
             raise CliError(f'Stack "{change.name}" did not deploy.')
+    return bool(plan.changed or plan.database)
 
 
 def _require_version(client: Client, state: StackState, change: Change) -> None:

@@ -123,23 +123,27 @@ def versions(site):
 
 def test_the_applications_run_with_their_secrets_and_separate_sql_databases(site):
     assert "hunter" not in site.built
+    assert "Resolving" not in site.built
     assert wait(lambda: visit(site, "shop"), "the shop") == "You are visitor 1."
     assert visit(site, "shop") == "You are visitor 2."
     assert wait(lambda: visit(site, "blog"), "the blog") == "You are visitor 1."
-    assert "hunter2" in site.nomadpy("exec -namespace production -name blog web printenv API_KEY")
+    assert "hunter2" in site.nomadpy(
+        "alloc exec -namespace production -i=false -job blog-web printenv API_KEY"
+    )
     assert site.get("/v1/job/worker/health", namespace="staging")["State"] == "healthy"
     trespass = (
         "import os, psycopg2; psycopg2.connect(os.environ['DATABASE_URL'], dbname='stack_shop')"
     )
     denied = site.nomadpy(
-        f'exec -namespace production -name blog web python3 -c "{trespass}"', fails=True
+        f'alloc exec -namespace production -i=false -job blog-web python3 -c "{trespass}"',
+        fails=True,
     )
     assert "permission denied for database" in denied
 
 
 def test_a_second_run_changes_nothing(site):
     before = versions(site)
-    site.nomadpy(APPLY)
+    assert "Applied 0 changes" in site.nomadpy(APPLY)
     assert versions(site) == before
 
 
@@ -179,6 +183,6 @@ def test_an_export_matches_the_cluster_and_pruning_keeps_the_database(site):
     site.nomadpy(APPLY)
     assert [job["ID"] for job in site.get("/v1/jobs", namespace="*") if not job["Stop"]] == ["db"]
     count = site.nomadpy(
-        "postgres psql -namespace production db -d stack_shop -Atc 'SELECT count(*) FROM visits'"
+        "postgres psql -namespace production -database stack_shop db -Atc 'SELECT count(*) FROM visits'"
     )
     assert count.split()[-1] == "3"

@@ -121,9 +121,8 @@ def apply(call: Call) -> int:
                 call.confirm_on_terminal("Apply these changes?")
             # Each write names the version that it expects, so the plan can precede the lock.
             hold_lock(lock)
-        apply_directory(clients, planned, _front_end(call), options.text("recovery-file"))
+        count = apply_directory(clients, planned, _front_end(call), options.text("recovery-file"))
     if summary.differs:
-        count = sum(change.writes for change in planned.changes)
         say(f'Applied {counted(count, "change")} from directory "{directory.name}".')
     return 0
 
