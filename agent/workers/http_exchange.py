@@ -2,19 +2,26 @@
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Callable
-from functools import cached_property, partial
+from functools import partial
+from urllib.parse import urlencode
 
 import aiohttp
 import psutil
+from aiohttp.http import HttpProcessingError
 from msgspec.structs import replace
-from yarl import URL
 
 from nomadpy.agent.hooks.base import HookedTask
-from nomadpy.agent.namespace_sockets import socket_in
 from nomadpy.agent.run_files.store import RunFileStore
 from nomadpy.agent.workers.address import Address, addresses_of
+from nomadpy.agent.workers.connections import (
+    MAX_HEADER_BYTES,
+    MAX_HEADERS,
+    ConnectError,
+    Connections,
+    PendingRequest,
+    Response,
+)
 from nomadpy.agent.workers.exchange import BrokenError, OnOutput, Reply, UnsentError, settings_of
 from nomadpy.agent.workers.request import batch_request, request_for
 from nomadpy.agent.workers.response import (
@@ -33,13 +40,10 @@ from nomadpy.runtime.entropy import Entropy
 from nomadpy.runtime.errors import NomadError
 
 PROBE_TIMEOUT_S = 5.0
-KEEPALIVE_S = 1.0
-"""Shorter than that of common servers, because a connection that one closes as a run is sent looks like a crash."""
 SURVIVAL_TIMEOUT_S = 2.0
 _PROMPT_S = 1.0
-MAX_HEADERS = 1000
-MAX_HEADER_BYTES = 64 << 10
 _RECONNECT_S = 0.05
+_FAILURES = (aiohttp.ClientError, HttpProcessingError, OSError)
 
 
 class HttpExchange:
@@ -60,26 +64,11 @@ class HttpExchange:
         self._token = token
         self._inside = inside
         self._entropy = entropy
-        self._address = Address("", 0)
-
-    @cached_property
-    def _session(self) -> aiohttp.ClientSession:
-        return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(
-                limit=0, keepalive_timeout=KEEPALIVE_S, socket_factory=self._socket
-            ),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            timeout=aiohttp.ClientTimeout(sock_connect=PROBE_TIMEOUT_S),
-            auto_decompress=False,
-            headers={"Accept-Encoding": "identity"},
-            max_field_size=MAX_HEADER_BYTES,
-            max_headers=MAX_HEADERS,
-        )
+        self._connections = Connections(Address("", 0))
 
     async def close(self) -> None:
         """See Exchange."""
-        if "_session" in vars(self):
-            await self._session.close()
+        self._connections.close()
 
     async def probe(self) -> str:
         """See Exchange. Any status but 503 will do, since a worker need only handle POST."""
@@ -88,18 +77,18 @@ class HttpExchange:
             return "it has no address; remove the workers port, and listen on $PORT"
         problem = f"nothing responds to HTTP on port {addresses[0].port}, which is its $PORT"
         for address in addresses:
-            self._address = address
+            if address != self._connections.address:
+                self._connections.close()
+                self._connections = Connections(address)
             try:
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     return "it responds with status 503" if await self._status() == 503 else ""
-            except aiohttp.ClientError, OSError:
+            except _FAILURES:
                 continue
         return problem
 
     async def _status(self) -> int:
-        async with self._session.get(
-            self._url({}), headers=self._headers(), allow_redirects=False
-        ) as response:
+        async with self._request("GET") as response:
             self.keeps_results = protocol.KEEPS_RESULTS_HEADER in response.headers
             return response.status
 
@@ -114,7 +103,7 @@ class HttpExchange:
             before_s = await self._cpu_time_s()
             is_silent = bool(await self.probe())
             return is_silent and before_s is not None and await self._cpu_time_s() == before_s
-        except aiohttp.ClientError, OSError:
+        except _FAILURES:
             pass
         return False
 
@@ -134,7 +123,7 @@ class HttpExchange:
                 while True:
                     try:
                         await self._status()
-                    except aiohttp.ClientError, OSError:
+                    except _FAILURES:
                         was_refused = True
                         await asyncio.sleep(_RECONNECT_S)
                     else:
@@ -163,23 +152,20 @@ class HttpExchange:
         headers = request.headers | self._headers(None if is_batch else first)
         was_sent = False
         try:
-            async with self._session.post(
-                self._url(request.query), data=request.body, headers=headers, allow_redirects=False
-            ) as response:
+            target = self._target(request.query)
+            async with self._connections.request("POST", target, headers, request.body) as response:
                 was_sent = True
                 if is_batch or protocol.RESULT_FOLLOWS_HEADER not in response.headers:
                     return await self._reply(assignments, response, on_output, is_batch=is_batch)
                 async for chunk in response.content.iter_any():
                     on_output(chunk)
-            async with self._session.get(
-                self._url({}), headers=self._headers(first), allow_redirects=False
-            ) as response:
+            async with self._request("GET", first) as response:
                 return await self._reply(assignments, response, lambda _: None, is_batch=False)
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        except ConnectError as error:
             if was_sent:
                 raise BrokenError("the worker exited") from error
             raise UnsentError from error
-        except aiohttp.ClientResponseError as error:
+        except HttpProcessingError as error:
             if not _has_too_many_headers(error):
                 raise BrokenError("the worker sent something other than HTTP") from error
             reason = f"its response has more than {MAX_HEADERS} headers, or one above {MAX_HEADER_BYTES >> 10} KiB"
@@ -190,7 +176,7 @@ class HttpExchange:
     async def _reply(
         self,
         assignments: list[Assignment],
-        response: aiohttp.ClientResponse,
+        response: Response,
         on_output: OnOutput,
         *,
         is_batch: bool,
@@ -210,11 +196,8 @@ class HttpExchange:
     async def interrupt(self, assignment: Assignment) -> None:
         """See Exchange."""
         if self.keeps_results:
-            with contextlib.suppress(aiohttp.ClientError, OSError):
-                headers = self._headers(assignment)
-                async with self._session.delete(
-                    self._url({}), headers=headers, allow_redirects=False
-                ):
+            with contextlib.suppress(*_FAILURES):
+                async with self._request("DELETE", assignment):
                     pass
 
     def forget(self, outcome: Outcome) -> None:
@@ -258,17 +241,14 @@ class HttpExchange:
         )
         await self._files.replicate(alloc.namespace, alloc.id, list(blobs), is_stdout=is_stdout)
 
-    def _url(self, query: dict[str, str]) -> URL:
-        host, port, _ = self._address
-        authority = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        url = URL(f"http://{authority}{settings_of(self._task).path}", encoded=True)
-        return url.with_query(query) if query else url
+    def _request(self, method: str, assignment: Assignment | None = None) -> PendingRequest:
+        return self._connections.request(method, self._target({}), self._headers(assignment))
 
-    def _socket(self, info: aiohttp.AddrInfoType) -> socket.socket:
-        family, kind, *_ = info
-        return socket_in(self._address.netns, family, kind)
+    def _target(self, query: dict[str, str]) -> str:
+        path = settings_of(self._task).path
+        return f"{path}?{urlencode(query)}" if query else path
 
 
-def _has_too_many_headers(error: aiohttp.ClientResponseError) -> bool:
+def _has_too_many_headers(error: HttpProcessingError) -> bool:
     """aiohttp keeps only the message of its parser's error."""
     return "Too many headers" in error.message or "Got more than" in error.message

@@ -15,6 +15,7 @@ import msgspec
 from aiohttp.http import HttpProcessingError
 
 from nomadpy.agent.images.blobs import READ_BYTES, Staging
+from nomadpy.agent.workers.connections import Response
 from nomadpy.agent.workers.exchange import OnOutput
 from nomadpy.models.calls.runs import Assignment
 from nomadpy.models.jobs import run_files
@@ -38,7 +39,7 @@ _Add = Callable[[str | None, AsyncIterator[bytes]], Awaitable[None]]
 async def read_outcome(
     assignment: Assignment,
     task: str,
-    response: aiohttp.ClientResponse,
+    response: Response,
     staging: OpenStaging,
     on_output: OnOutput,
 ) -> Outcome:
@@ -55,7 +56,7 @@ async def read_outcome(
 
 
 async def read_batch(
-    assignments: list[Assignment], task: str, response: aiohttp.ClientResponse, staging: OpenStaging
+    assignments: list[Assignment], task: str, response: Response, staging: OpenStaging
 ) -> list[Outcome]:
     """Like `read_outcome`, for a batch. If it fails as a whole, any of its runs may be the cause."""
     if not _is_success(response.status):
@@ -96,12 +97,12 @@ def outcome_of(
     )
 
 
-def ends_at_close(response: aiohttp.ClientResponse) -> bool:
+def ends_at_close(response: Response) -> bool:
     """Whether only the end of the connection marks the end of the body."""
     return not _is_delimited(response) and not _is_multipart(response.headers)
 
 
-def _is_delimited(response: aiohttp.ClientResponse) -> bool:
+def _is_delimited(response: Response) -> bool:
     headers = response.headers
     if "Content-Length" in headers or response.status == HTTPStatus.NO_CONTENT:
         return True
@@ -135,7 +136,7 @@ def _check_unencoded(headers: Mapping[str, str]) -> None:
             raise InvalidRequestError(f"it has a {name}; send the data as it is")
 
 
-async def _error_tail(response: aiohttp.ClientResponse) -> str:
+async def _error_tail(response: Response) -> str:
     tail = b""
     total_bytes = 0
     async for chunk in response.content.iter_any():
@@ -146,9 +147,7 @@ async def _error_tail(response: aiohttp.ClientResponse) -> str:
     return tail.decode(errors="replace")
 
 
-async def _read_body(
-    response: aiohttp.ClientResponse, add: _Add, on_output: OnOutput | None
-) -> None:
+async def _read_body(response: Response, add: _Add, on_output: OnOutput | None) -> None:
     """Raises InvalidRequestError for a response that breaks a limit, and NomadError if the disk fails."""
     headers = response.headers
     _check_unencoded(headers)
@@ -178,7 +177,7 @@ async def _observed(chunks: AsyncIterator[bytes], on_output: OnOutput) -> AsyncI
         yield chunk
 
 
-async def _read_parts(response: aiohttp.ClientResponse, add: _Add) -> None:
+async def _read_parts(response: Response, add: _Add) -> None:
     try:
         reader = MultipartReader(response.headers, response.content)
         while (part := await reader.next()) is not None:

@@ -5,6 +5,7 @@ Booleans, numbers and durations are parsed as in Go, and error messages match th
 
 import asyncio
 import base64
+import functools
 import hashlib
 import re
 from collections.abc import Iterable
@@ -294,6 +295,7 @@ def _index(text: str | None) -> int:
     return index
 
 
+@functools.lru_cache(maxsize=16)
 def _wait(text: str | None) -> int:
     if not text:
         return 0

@@ -38,6 +38,8 @@ from nomadpy.state.tables import run_files, run_holds, run_limits, runs
 
 MAX_PASSED = 32
 """How many waiting runs an idle worker can pass because they are not for it."""
+_SHORT_QUEUE = 16
+"""Sorting this many runs costs less than an ordered read of a table that is being changed."""
 _STATES = {
     "succeeded": states.SUCCEEDED,
     "rejected": states.FAILED,
@@ -123,13 +125,18 @@ def start(tx: Transaction, row: StoredRun) -> None:
 def assignments(reads: Reads, job: JobKey, now_ns: int) -> list[tuple[StoredRun, Worker]]:
     """Return the waiting runs that can start now, each with its worker."""
     rows = reads.rows(RUNS)
-    if not rows.count("waiting", job):
+    waiting = rows.count("waiting", job)
+    if not waiting:
         return []
     candidates = _candidates(reads, job, now_ns)
     free = sum(candidate.free for candidate in candidates)
     if not free:
         return []
-    queue = ordered(rows, RUNS, "waiting").between(job, (*job, float("inf")))
+    queue: Iterable[StoredRun]
+    if waiting <= _SHORT_QUEUE:
+        queue = sorted(select(rows, "waiting", job), key=RUNS.orders["waiting"].place)
+    else:
+        queue = ordered(rows, RUNS, "waiting").between(job, (*job, float("inf")))
     pairs = []
     for row in itertools.islice(queue, free + MAX_PASSED):
         if (chosen := _choose(row, candidates)) and chosen.take(row):

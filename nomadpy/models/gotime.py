@@ -1,5 +1,6 @@
 """Times as Go writes them in JSON: RFC 3339, UTC, up to nine decimals without trailing zeros."""
 
+import functools
 from datetime import UTC, datetime, timedelta
 
 from nomadpy.models.base import ZERO_TIME
@@ -16,9 +17,14 @@ def from_ns(moment_ns: int) -> str:
     if moment_ns == 0:
         return ZERO_TIME
     seconds, nanos = divmod(moment_ns, 1_000_000_000)
-    text = (_EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S")
     fraction = f".{nanos:09d}".rstrip("0").rstrip(".")
-    return f"{text}{fraction}Z"
+    return f"{_whole_seconds(seconds)}{fraction}Z"
+
+
+@functools.lru_cache(maxsize=4)
+def _whole_seconds(seconds: int) -> str:
+    """Most calls are for the current time."""
+    return (_EPOCH + timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%S")
 
 
 def to_ns(text: str) -> int:

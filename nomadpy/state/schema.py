@@ -419,6 +419,7 @@ RUNS: TableSpec[str, StoredRun] = TableSpec(
         )
     },
     sums=SumSpec(kind=attrgetter("run.namespace", "run.finished", "size"), amounts=_use_of_run),
+    is_plain=True,
 )
 RUN_CLOCK: TableSpec[str, int] = TableSpec("run_clock", key_type=str, row_type=int)
 """The retention clock, in nanoseconds. See tables/run_limits.py."""

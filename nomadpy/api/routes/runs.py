@@ -27,7 +27,7 @@ from nomadpy.api.runs.submissions import (
 from nomadpy.models import calls
 from nomadpy.models.base import Wire
 from nomadpy.models.calls.runs import OutputsRequest, RunRetry, RunSubmit
-from nomadpy.models.envelope import Answer
+from nomadpy.models.envelope import Answer, QueryOptions
 from nomadpy.models.jobs.run import RunRequest
 from nomadpy.models.jobs.run_files import RunFile
 from nomadpy.models.jobs.run_outputs import RunOutput, inputs_problem
@@ -49,6 +49,10 @@ _KEY_PARAMETERS = (*_READ_PARAMETERS, "key", "state", "per_page")
 class _Progress(Wire, frozen=True):
     id: str
     finished: bool
+
+
+_PROGRESS = msgspec.json.Decoder(_Progress)
+_OBJECT = msgspec.json.Decoder(dict[str, Any])
 
 
 async def submit(api: Api, request: Request, job_id: str) -> Reply:
@@ -87,13 +91,14 @@ def submission(
     api: Api, request: Request, job_id: str, body: RunRequest, inputs: tuple[RunFile, ...] = ()
 ) -> RunSubmit:
     """Return the call for a request. Raises InvalidRequestError for a bad parameter or header."""
-    check_query(api, request, _PARAMETERS)
+    wait_ns = check_query(api, request, _PARAMETERS).wait_ns
     return RunSubmit(
         job_id=job_id,
         request=body,
         inputs=inputs,
         idempotency_key=_idempotency_key(request),
-        will_wait=query_options(api, request).wait_ns > 0,
+        will_wait=wait_ns > 0,
+        wait_ns=wait_ns,
         options=write_options(api, request),
     )
 
@@ -177,17 +182,18 @@ async def _written(api: Api, request: Request, answer: Answer) -> Reply:
 
 async def _wait(api: Api, request: Request, answer: Answer) -> Answer:
     """Return the finished run, or its last known state when the wait time is over. Outlasts elections and lost servers."""
+    progress = _PROGRESS.decode(answer.body)
+    if progress.finished:
+        return answer
     options = query_options(api, request)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + options.wait_ns / SECOND
-    while (remaining_s := deadline - loop.time()) > 0:
-        progress = msgspec.json.decode(answer.body, type=_Progress)
-        if progress.finished:
-            break
+    while not progress.finished and (remaining_s := deadline - loop.time()) > 0:
         wait_ns = math.ceil(min(remaining_s, _POLL_S) * SECOND)
         call = calls.Read(id=progress.id, options=replace(options, wait_ns=wait_ns))
         try:
             answer = await api.caller.call(runs.GET, call)
+            progress = _PROGRESS.decode(answer.body)
         except NomadError as error:
             if error.status < 500:
                 raise
@@ -204,7 +210,7 @@ async def _small_body(api: Api, request: Request) -> bytes:
 
 def _json_object(body: bytes) -> dict[str, Any]:
     try:
-        return msgspec.json.decode(body.strip() or b"{}", type=dict[str, Any])
+        return _OBJECT.decode(body.strip() or b"{}")
     except (ValueError, RecursionError) as error:
         raise InvalidRequestError(
             f'the body must be a JSON object such as {{"Meta": {{"name": "value"}}}}: {error}'
@@ -217,10 +223,13 @@ async def _check_action(api: Api, request: Request, known: tuple[str, ...] = _PA
         raise InvalidRequestError("this request takes no fields; send an empty body")
 
 
-def check_query(api: Api, request: Request, known: tuple[str, ...]) -> None:
+def check_query(api: Api, request: Request, known: tuple[str, ...]) -> QueryOptions:
+    """Return a request's options. Raises InvalidRequestError for an unknown parameter, or a wait that is too long."""
     reject_unknown("query parameter", request.query, known)
-    if query_options(api, request).wait_ns > MAX_WAIT_S * SECOND:
+    options = query_options(api, request)
+    if options.wait_ns > MAX_WAIT_S * SECOND:
         raise InvalidRequestError("wait must be at most 1h; read the run again to wait longer")
+    return options
 
 
 def _idempotency_key(request: Request) -> str:

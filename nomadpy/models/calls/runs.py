@@ -17,7 +17,7 @@ class RunSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     """Run.Submit.
 
     inputs: files that are already stored. check_only: make every check, and store nothing. will_wait: reject a caller
-    that could not read the result.
+    that could not read the result. wait_ns: how long to wait for a warm worker's result, which saves a second call.
     """
 
     job_id: str
@@ -26,6 +26,7 @@ class RunSubmit(Call, frozen=True, kw_only=True, omit_defaults=True):
     idempotency_key: str = ""
     check_only: bool = False
     will_wait: bool = False
+    wait_ns: int = 0
     options: WriteOptions = WriteOptions()
 
     def __repr__(self) -> str:

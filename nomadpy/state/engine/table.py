@@ -58,7 +58,7 @@ class TableSpec[K: Hashable, V]:
 
     msgspec decodes rows and keys as `row_type` and `key_type`. `first_index` is the table's index before its first write.
     `multi_indexes` are read like `indexes`, but cannot be watched. `is_plain` marks a table that is written often, from which
-    nothing is derived, and which the scheduler never reads.
+    nothing is derived.
     """
 
     __slots__ = (

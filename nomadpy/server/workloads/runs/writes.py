@@ -35,6 +35,7 @@ from nomadpy.runtime.errors import (
     NotFoundError,
     ValidationError,
 )
+from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.endpoint_base import Services, appears, commit, written
 from nomadpy.server.workloads.evaluations import new_evaluations
 from nomadpy.server.workloads.jobs.child_admission import (
@@ -49,6 +50,7 @@ from nomadpy.server.workloads.jobs.child_admission import (
 from nomadpy.server.workloads.jobs.writes import single
 from nomadpy.server.workloads.runs import access
 from nomadpy.server.workloads.runs.cancellation import cancel_runs, is_only_queued
+from nomadpy.server.workloads.runs.result_waiters import ResultWaiters
 from nomadpy.server.workloads.runs.views import view_of
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.schema import RUNS
@@ -56,6 +58,8 @@ from nomadpy.state.tables import runs
 
 MAX_KEY_LENGTH = 255
 _CANCEL_WAIT_S = 1.0
+_RESULT_WAIT_S = 0.25
+"""How long a submission waits for its result. A caller that loses a longer write would not learn the run's ID."""
 
 
 class RunWrites:
@@ -64,6 +68,7 @@ class RunWrites:
     def __init__(self, services: Services) -> None:
         self._core = services.core
         self._services = services
+        self._results = ResultWaiters(services.core.store)
         register = services.router.register
         register(methods.SUBMIT, self.submit)
         register(methods.RETRY, self.retry)
@@ -103,6 +108,8 @@ class RunWrites:
         if call.check_only:
             return Answer()
         applied = await self._core.propose(command, request_id=call.options.request_id)
+        if call.wait_ns > 0 and isinstance(command, WarmRunStart):
+            await self._results.wait(applied.value, min(call.wait_ns / SECOND, _RESULT_WAIT_S))
         return self._answer(context, applied.value)
 
     async def retry(self, context: CallContext, call: RunRetry) -> Answer:
