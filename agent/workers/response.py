@@ -30,6 +30,7 @@ TOO_LARGE = f"stdout is limited to {run_files.MAX_STDOUT_BYTES >> 20} MiB, and f
 _MAX_BATCH_BYTES = 64 << 20
 _BATCH_DECODER = msgspec.json.Decoder(list[BatchedResult])
 _TEMPORARY_STATUSES = (408, 429)
+_NOT_PLAIN = ("Content-Disposition", "Content-Encoding", "Content-Transfer-Encoding")
 _UNENCODED = ("identity", "binary", "7bit", "8bit")
 
 OpenStaging = Callable[[], AbstractAsyncContextManager[Staging]]
@@ -46,10 +47,17 @@ async def read_outcome(
     """Read a response, and put its files in the node's store. Raises the errors of a broken connection."""
     if not _is_success(response.status):
         return _failure(assignment, task, response.status, await _error_tail(response))
+    # Most responses are short texts, for which the general case costs several times as much.
+    data = await response.content.read() if _is_short_stdout(response.headers) else None
+    if data is not None and data.isascii():
+        return outcome_of(assignment, "succeeded", "", TaskOutput(task=task, stdout=data.decode()))
     try:
         async with contextlib.AsyncExitStack() as stack:
             result = _Result(task, staging, stack)
-            await _read_body(response, result.add, on_output)
+            if data is None:
+                await _read_body(response, result.add, on_output)
+            else:
+                await result.add(None, _one(data))
             return await result.success(assignment)
     except NomadError as error:
         return _unstored(assignment, error)
@@ -134,6 +142,13 @@ def _check_unencoded(headers: Mapping[str, str]) -> None:
     for name in ("Content-Encoding", "Content-Transfer-Encoding"):
         if headers.get(name, "identity").lower() not in _UNENCODED:
             raise InvalidRequestError(f"it has a {name}; send the data as it is")
+
+
+def _is_short_stdout(headers: Mapping[str, str]) -> bool:
+    is_short = 0 < int(headers.get("Content-Length", 0)) <= INLINE_BYTES
+    return (
+        is_short and not _is_multipart(headers) and not any(name in headers for name in _NOT_PLAIN)
+    )
 
 
 async def _error_tail(response: Response) -> str:

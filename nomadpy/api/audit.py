@@ -117,7 +117,11 @@ class AuditLog:
         """Serve a request between its two events. peer: the socket's peer name."""
         endpoint, operation = request.rel_url.raw_path, request.method
         stages: tuple[Stage, ...] = ("OperationReceived", "OperationComplete")
-        selected = [stage for stage in stages if not self._is_excluded(endpoint, stage, operation)]
+        selected = stages
+        if self._filters:
+            selected = tuple(
+                stage for stage in stages if not self._is_excluded(endpoint, stage, operation)
+            )
         if not selected:
             return await serve()
         event = await self._event(request, peer, caller)

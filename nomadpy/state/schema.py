@@ -205,7 +205,7 @@ def _turn_of_run(row: StoredRun) -> tuple[object, ...]:
     """Queued runs are in the order in which they start, and results in the order in which they were recorded."""
     run = row.run
     if run.finished:
-        return *_phase_of_run(row), run.modify_index, run.id
+        return run.namespace, run.job_id, RunPhase.FINISHED, run.modify_index, run.id
     # A run whose time has not come is ahead of no other.
     queue_key = LAST_CHARACTER if row.hold == "time" else row.queue_key
     return *_phase_of_run(row), queue_key, -run.priority, run.create_index, run.id

@@ -211,9 +211,9 @@ def concluded(tx: Transaction, row: StoredRun, result: Run, policy: RunPolicy | 
     if row.missed_start and run.state == CANCELED and row.request is not None:
         limit = format_duration(row.request.start_within or 0)
         run = replace(run, state=TIMED_OUT, reason=f"it did not start within {limit}")
-    row = replace(row, run=run, hold="", expiry_ns=run_limits.expiry_under(tx, policy))
-    if run.state == SUCCEEDED:
-        row = replace(row, request=None)
+    request = None if run.state == SUCCEEDED else row.request
+    expiry_ns = run_limits.expiry_under(tx, policy)
+    row = replace(row, run=run, request=request, hold="", expiry_ns=expiry_ns)
     row = replace(row, size=run_limits.size_of(row))
     if policy is not None and policy.notify:
         run_notices.enqueue(tx, run, policy.notify, row.size)

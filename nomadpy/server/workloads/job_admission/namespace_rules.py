@@ -73,8 +73,11 @@ def _claim_errors(job: Job, namespace: Namespace, *, restrict_privileged: bool) 
     by_servers = restrict_privileged and namespace.name != DEFAULT_NAMESPACE
     restricted = (by_servers or namespace.team) and rules.allowed is None
     cause = "the servers set restrict_privileged_ports" if by_servers else "it belongs to a team"
-    ports = [("static", port) for port in static_ports(job)]
-    ports += dict.fromkeys(("proxy", port) for _, port in proxy_ports(job))
+    ports: list[tuple[str, int]] = []
+    # Every run of a job is checked, and most namespaces have no rules for ports.
+    if restricted or namespace.port_configuration is not None:
+        ports += [("static", port) for port in static_ports(job)]
+        ports += dict.fromkeys(("proxy", port) for _, port in proxy_ports(job))
     for kind, port in ports:
         if reason := _violated_rule(rules, port, lambda entry, port: port in port_range(entry)):
             yield f"{kind} port {port} {rejected}: {reason}"

@@ -57,6 +57,8 @@ from nomadpy.state.schema import RUNS
 from nomadpy.state.tables import runs
 
 MAX_KEY_LENGTH = 255
+_WITHOUT_KEY = "-"
+"""The fingerprint of a request that cannot be repeated. Having one marks a run as started through this API."""
 _CANCEL_WAIT_S = 1.0
 _RESULT_WAIT_S = 0.25
 """How long a submission waits for its result. A caller that loses a longer write would not learn the run's ID."""
@@ -90,13 +92,16 @@ class RunWrites:
         if request.not_before is not None:
             require_format("NotBefore", HOLDS_FORMAT, snapshot.log_format())
             check_start_time(request, self._core.clock.now_ns())
-        # A caller that repeats a request may compute its start time again.
-        fingerprint = fingerprint_of(replace(request, not_before=None), inputs)
+        fingerprint = _WITHOUT_KEY
+        if call.idempotency_key:
+            # A caller that repeats a request may compute its start time again.
+            fingerprint = fingerprint_of(replace(request, not_before=None), inputs)
         # A check can come before the inputs are known.
         expected = None if call.check_only and not inputs else fingerprint
         key = call.idempotency_key
-        if original := (
-            runs.with_key(snapshot, job, key, expected) or runs.dispatched_with(snapshot, job, key)
+        if key and (
+            original := runs.with_key(snapshot, job, key, expected)
+            or runs.dispatched_with(snapshot, job, key)
         ):
             return self._answer(context, original.run.id)
         command = replace(
