@@ -6,6 +6,7 @@ only if it names the worker's session and the run's current execution, so a run 
 """
 
 import itertools
+import math
 from collections.abc import Iterable
 from operator import attrgetter
 
@@ -38,6 +39,7 @@ from nomadpy.state.tables import run_files, run_holds, run_limits, runs
 
 MAX_PASSED = 32
 """How many waiting runs an idle worker can pass because they are not for it."""
+_REFUSED_PER_ENTRY = 100
 _SHORT_QUEUE = 16
 """Sorting this many runs costs less than an ordered read of a table that is being changed."""
 _STATES = {
@@ -147,8 +149,25 @@ def assignments(reads: Reads, job: JobKey, now_ns: int) -> list[tuple[StoredRun,
 
 
 def assign(tx: Transaction, job: JobKey) -> None:
-    """Start the job's waiting runs on its free workers."""
-    for row, worker in assignments(tx, job, tx.now_ns):
+    """Start the job's waiting runs on its free workers. A run whose files would not fit fails without being executed."""
+    pairs = assignments(tx, job, tx.now_ns)
+    limit_bytes = _progress(pairs[0][0]).files_limit_bytes if pairs else 0
+    fitting = run_files.runs_that_fit(tx, job, limit_bytes) if limit_bytes else math.inf
+    if fitting < 1:
+        for run_id in tx.rows(RUNS).members("waiting", job)[:_REFUSED_PER_ENTRY]:
+            row = tx.rows(RUNS).get(run_id)
+            assert row is not None
+            _finish(
+                tx, row, states.FAILED, None, f"it was not executed: {run_files.no_room_text(job)}"
+            )
+        return
+    if fitting < math.inf:
+        rows = tx.rows(RUNS)
+        busy = sum(
+            rows.count("worker", alloc_id) for alloc_id in tx.rows(WORKERS).members("job", job)
+        )
+        del pairs[max(int(fitting) - busy, 0) :]
+    for row, worker in pairs:
         tx.put(RUNS, row.run.id, _assigned(tx, row, worker))
 
 
@@ -363,13 +382,19 @@ def _instance(
     )
 
 
-def _finish(tx: Transaction, row: StoredRun, state: str, instance: RunInstance | None) -> None:
+def _finish(
+    tx: Transaction,
+    row: StoredRun,
+    state: str,
+    instance: RunInstance | None,
+    reason: str = STOPPED_EARLY,
+) -> None:
     has_failed = state in (states.FAILED, states.TIMED_OUT)
     result = replace(
         row.run,
         state=state,
         finished=True,
-        reason=instance.reason if instance else STOPPED_EARLY,
+        reason=instance.reason if instance else reason,
         exit_code=instance.exit_code if instance else None,
         alloc_id=row.run.alloc_id if has_failed else "",
         task=_progress(row).task if has_failed else "",

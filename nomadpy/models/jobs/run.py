@@ -213,7 +213,8 @@ class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     job_index: the JobModifyIndex of its job when it was submitted, which older workers must not serve. retries: how many more
     failures are followed by an execution. worker: the allocation that executes it now. index: when that worker last had
     something to learn about it. is_delayed: it waits for its retry delay. runs_alone: it may have crashed a worker, so it
-    shares none with other runs. failed_sessions: those of the workers on which it has failed.
+    shares none with other runs. failed_sessions: those of the workers on which it has failed. files_limit_bytes: the
+    servers' limit for a namespace's run files, since HOLDS_FORMAT.
     """
 
     task: str
@@ -229,6 +230,7 @@ class WarmRun(Wire, frozen=True, kw_only=True, omit_defaults=True):
     is_delayed: bool = False
     is_canceled: bool = False
     runs_alone: bool = False
+    files_limit_bytes: int = 0
 
 
 class StoredRun(Wire, frozen=True, kw_only=True, omit_defaults=True):

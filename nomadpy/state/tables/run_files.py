@@ -1,6 +1,7 @@
 """Reads and writes for the blobs of run files, and for the results that clients report."""
 
 import itertools
+import math
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
@@ -8,6 +9,7 @@ from msgspec.structs import replace
 from nomadpy.models.allocations.allocation import Allocation, is_of_run
 from nomadpy.models.allocations.task_failure import memory_problem
 from nomadpy.models.images import Blob
+from nomadpy.models.jobs.run import SUCCEEDED, Run
 from nomadpy.models.jobs.run_files import (
     MAX_BLOBS,
     RESULT_PROBLEMS_FORMAT,
@@ -20,6 +22,7 @@ from nomadpy.models.jobs.run_files import (
     TaskOutput,
     job_account,
 )
+from nomadpy.models.jobs.workers import workers_of
 from nomadpy.models.nodes.node import supports_run_files
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime.errors import ConflictError, DefiniteError, InvalidRequestError
@@ -37,6 +40,7 @@ This is the dynamic threshold that switches use for shared packet buffers. It ne
 """
 _ADVICE = "delete finished runs with `nomadpy runs delete` and wait two minutes"
 _SAMPLED_RESULTS = 20
+_SEARCHED_RESULTS = 200
 
 
 def result_of(reads: Reads, alloc_id: str) -> AllocResult:
@@ -98,59 +102,73 @@ def _room(used: Amounts, unit: str, limit: int, *, is_stdout: bool, owner: str) 
     return max((_SHARE_RATIO * free - owned) // (_SHARE_RATIO + 1), 0)
 
 
-def check_room_for_run(reads: Reads, job: JobKey, limit_bytes: int) -> None:
-    """Reject a run whose result could probably not be stored, judging by the job's last results.
-
-    Raises an error with status 429 if the job's unfinished runs need the room, and otherwise with status 413.
-    """
+def runs_that_fit(reads: Reads, job: JobKey, limit_bytes: int) -> float:
+    """Estimate how many more of a job's runs can store their files, from its last successes."""
     namespace, job_id = job
-    if not reads.rows(RUN_BLOBS).total(namespace).get(job_account(job_id) + "blobs"):
-        return
-    rows = reads.rows(RUNS)
+    used = reads.rows(RUN_BLOBS).total(namespace)
+    owned_blobs = used.get(job_account(job_id) + "blobs", 0)
+    if not owned_blobs:
+        return math.inf
     finished = (*job, RunPhase.FINISHED)
-    newest_first = ordered(rows, RUNS, "turn").between(finished, (*finished, float("inf")))
-    results = [
-        row.run for row in itertools.islice(newest_first.rows(falling=True), _SAMPLED_RESULTS)
-    ]
-    unfinished = sum(
-        rows.count("phase", (*job, phase)) for phase in (RunPhase.QUEUED, RunPhase.RUNNING)
-    )
-    # Only a warm run fails if its stdout cannot be stored. Other runs also have it in their logs.
-    stdout = [
-        [
-            task.stdout_file
-            for instance in run.instances
-            for task in instance.tasks
-            if task.stdout_file
-        ]
-        for run in results
-        if not run.run_job_id
-    ]
-    outputs = [[file for instance in run.instances for file in instance.outputs] for run in results]
-    for is_stdout, samples in ((False, outputs), (True, stdout)):
-        # Identical contents are stored once.
-        sizes = {file.digest: file.size for files in samples for file in files if file.size}
-        if is_stdout and not sizes:
-            continue
-        share = 1 / max(sum(1 for files in samples if files), 1)
-        needed_bytes = sum(sizes.values()) * share
-        needed_blobs = len(sizes) * share
+    results = ordered(reads.rows(RUNS), RUNS, "turn").between(finished, (*finished, math.inf))
+    newest = itertools.islice(results.rows(falling=True), _SEARCHED_RESULTS)
+    successes = (row.run for row in newest if row.run.state == SUCCEEDED)
+    sample = list(itertools.islice(successes, _SAMPLED_RESULTS))
+    if not sample:
+        # All that is known is the size of an average file.
+        owned_bytes = used.get(job_account(job_id) + "bytes", 0)
+        is_stdout = used.get(STDOUT_ACCOUNT + "bytes", 0) >= owned_bytes and _has_workers(
+            reads, job
+        )
         room_bytes, room_blobs = room(
             reads, namespace, limit_bytes, is_stdout=is_stdout, owner=job_id
         )
-        fitting = min(room_bytes / (needed_bytes or 1), room_blobs / (needed_blobs or 1))
-        if fitting < 1 or (sizes and fitting < unfinished + 1):
-            raise _no_room_for_run(job, is_temporary=fitting >= 1)
+        return math.inf if room_blobs and room_bytes >= owned_bytes / owned_blobs else 0
+    fitting = math.inf
+    for is_stdout in (False, True):
+        stored = [files for run in sample if (files := _stored_files(run, is_stdout=is_stdout))]
+        # Identical contents are stored once.
+        if sizes := {file.digest: file.size for files in stored for file in files}:
+            room_bytes, room_blobs = room(
+                reads, namespace, limit_bytes, is_stdout=is_stdout, owner=job_id
+            )
+            samples_that_fit = min(room_bytes / sum(sizes.values()), room_blobs / len(sizes))
+            fitting = min(fitting, samples_that_fit * len(stored))
+    return fitting
 
 
-def _no_room_for_run(job: JobKey, *, is_temporary: bool) -> DefiniteError:
+def _has_workers(reads: Reads, job: JobKey) -> bool:
+    return workers_of(reads.job(*job)) is not None
+
+
+def _stored_files(run: Run, *, is_stdout: bool) -> list[RunFile]:
+    """Only a warm run fails if its stdout cannot be stored. Other runs also have it in their logs."""
+    if not is_stdout:
+        return [file for instance in run.instances for file in instance.outputs if file.size]
+    tasks = (task for instance in run.instances for task in instance.tasks)
+    return [] if run.run_job_id else [task.stdout_file for task in tasks if task.stdout_file]
+
+
+def check_room_for_run(reads: Reads, job: JobKey, limit_bytes: int) -> None:
+    """Reject a run whose files would probably not fit, with status 429 if other runs need the room, or else 413."""
+    fitting = runs_that_fit(reads, job, limit_bytes)
+    if fitting < 1:
+        raise ConflictError(no_room_text(job), status=413, subcode="files-full")
+    phases = (RunPhase.QUEUED, RunPhase.RUNNING)
+    if fitting < math.inf and fitting < 1 + sum(
+        reads.rows(RUNS).count("phase", (*job, phase)) for phase in phases
+    ):
+        message = f"{no_room_text(job)}, or try again when its other runs have finished"
+        raise DefiniteError(message, status=429, subcode="files-full", retry_after_s=RETRY_AFTER_S)
+
+
+def no_room_text(job: JobKey) -> str:
+    """Return why a run is not executed, and what to do."""
     namespace, job_id = job
-    cause = f'job "{job_id}" has no room for the files of another run in its share of namespace "{namespace}"'
-    advice = f"delete older results with `nomadpy runs delete -older-than 24h {job_id}` and wait two minutes, or shorten its retention"
-    if is_temporary:
-        message = f"{cause}; try again when its other runs have finished, {advice}"
-        return DefiniteError(message, status=429, subcode="files-full", retry_after_s=RETRY_AFTER_S)
-    return ConflictError(f"{cause}; {advice}", status=413, subcode="files-full")
+    return (
+        f'job "{job_id}" has no room for the files of another run in its share of namespace "{namespace}"; '
+        f"delete older results with `nomadpy runs delete -older-than 24h {job_id}` and wait two minutes"
+    )
 
 
 def check_quota(

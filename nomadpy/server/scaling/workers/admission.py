@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from nomadpy.feature_state.warm_runs import WarmRunStart
 from nomadpy.fsm.formats import needs_finalization
 from nomadpy.jobspec.children import check_dispatch
@@ -43,13 +45,17 @@ def start_command(core: Core, parent: Job, request: RunRequest) -> WarmRunStart 
     size = _RUN_BYTES + _BYTES_PER_CHARACTER * characters + len(payload)
     # A full queue is rejected here too, so that a flood writes nothing.
     run_limits.check_room(core.snapshot(), job, parent.run_policy, size)
-    run_files.check_room_for_run(core.snapshot(), job, core.settings.run_files_limit_mb << 20)
+    limit_bytes = core.settings.run_files_limit_mb << 20
+    run_files.check_room_for_run(core.snapshot(), job, limit_bytes)
+    warm = warm_run(parent, request)
+    if core.log_format() >= HOLDS_FORMAT:
+        warm = replace(warm, files_limit_bytes=limit_bytes)
     return WarmRunStart(
         run_id=core.entropy.uuid(),
         job=job,
         group=group.name,
         priority=request.priority or parent.priority,
-        warm=warm_run(parent, request),
+        warm=warm,
         request=request,
         size=size,
     )

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.feature_state.run_blobs import RunBlobsDelete, RunBlobsStore
 from nomadpy.models.images import Blob
@@ -10,9 +11,11 @@ from nomadpy.models.jobs.run_files import AllocResult, RunFile
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.server.workloads.runs import deletion
+from nomadpy.simulator.real_agents.scripted_workers import ScriptedExchange
 from nomadpy.state.tables import run_files, run_limits
 from tests.support.server.run_world import canceled, finish, submit, work
 from tests.support.server.server_world import running
+from tests.support.server.worker_world import worker_pool
 
 
 async def listed(world, state=""):
@@ -86,3 +89,25 @@ async def test_a_run_is_rejected_before_it_executes_if_its_files_would_not_fit(m
         assert (temporary.value.status, lasting.value.status) == (429, 413)
         await propose(RunBlobsDelete(keys=[key], unused_index=world.state.index))
         await finish_with_file(await submit(world))
+
+
+async def test_queued_warm_runs_are_not_executed_once_their_files_would_not_fit(monkeypatch):
+    monkeypatch.setattr(run_files, "MAX_BLOBS", 10)
+    async with worker_pool(hosts=1) as pool:
+
+        async def store(_exchange, outcome):
+            blob = Blob(digest=f"sha256:{outcome.run_id}", size=1)
+            nodes = [pool.hosts[0].node_id]
+            command = RunBlobsStore(
+                namespace="default", blobs=[blob], nodes=nodes, limit_bytes=1 << 30, owner="work"
+            )
+            await pool.world.leader.server.core.propose(command)
+            return replace(outcome, outputs=(RunFile(name="a", size=1, digest=blob.digest),))
+
+        monkeypatch.setattr(ScriptedExchange, "store", store)
+        await pool.deploy(Min=1, Concurrency=3)
+        run_ids = [await pool.start(2) for _ in range(20)]
+        results = [await pool.result(run_id) for run_id in run_ids]
+        assert [run.state for run in results] == ["succeeded"] * 8 + ["failed"] * 12
+        assert len(pool.hosts[0].executions) == 8
+        assert "it was not executed" in results[-1].reason
