@@ -7,6 +7,8 @@ import pytest
 
 from nomadpy.importers import compose
 from nomadpy.importers.compose import extensions
+from nomadpy.jobspec.workers import warm_run
+from nomadpy.models.jobs.run import RunRequest, Workers
 from nomadpy.models.stacks.watch import watch_s_of
 from nomadpy.runtime.errors import InvalidRequestError
 from tests.support.import_samples import imported
@@ -43,3 +45,20 @@ def test_a_longer_watch_is_stored_in_seconds_and_must_be_in_range():
     for value in ("10s", "2h"):
         with pytest.raises(InvalidRequestError, match="from 30s to 30m"):
             watch_s(value)
+
+
+@pytest.mark.parametrize(
+    ("settings", "retries"),
+    [("workers: true", 3), ("workers: true, retries: 0", 0), ("max_rate: 0.5", 0)],
+)
+def test_only_the_runs_of_workers_are_retried_by_default(settings, retries):
+    text = f"services:\n  a:\n    image: a\n    x-nomadpy-dispatch: {{{settings}}}"
+    assert warm_run(imported("compose", text).job(), RunRequest()).retries == retries
+
+
+def test_rate_and_batch_settings_reach_the_job():
+    settings = "max_rate: 0.5, workers: {batch_size: 8, batch_wait: 20ms, max_runs: 100}"
+    text = f"services:\n  a:\n    image: a\n    x-nomadpy-dispatch: {{{settings}}}"
+    policy = imported("compose", text).job().run_policy
+    assert policy.max_rate == 0.5
+    assert policy.workers == Workers(max=1, batch_size=8, batch_wait=20_000_000, max_runs=100)

@@ -96,3 +96,13 @@ async def test_runs_start_at_the_rate_until_the_limit_is_removed():
         check_rate([world.state.run(run["ID"]).run.start_time for run in submitted[:5]], 0.5)
         await world.register(work(cpu=20, memory=20))
         await world.until(lambda: len(live(node)) == 12, seconds=3)
+
+
+async def test_the_settings_are_rejected_until_an_upgrade_is_finalized():
+    async with running(log_formats=(1, 15)) as world:
+        await world.register(work())
+        with pytest.raises(NomadError, match="NotBefore requires log format 16"):
+            await submit(world, not_before=now_ns(world))
+        for policy in ({"MaxRate": 1}, {"Workers": {"BatchSize": 2}}, {"Workers": {"MaxRuns": 2}}):
+            with pytest.raises(NomadError, match="requires log format 16"):
+                await world.register(work(RunPolicy=policy))
