@@ -3,12 +3,17 @@
 A Dockerfile can start from another service's image without the Compose file declaring that. Such builds keep their order.
 """
 
+import contextlib
+import fcntl
+import hashlib
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from fnmatch import fnmatchcase
 
+from nomadpy.api_client.logins import private_directory
 from nomadpy.importers.target import ImageSource
+from nomadpy.runtime.printable import one_line
 
 _MAX_DOCKERFILE_BYTES = 1 << 20
 _IMAGE = re.compile(r"(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)|[-,=]from=([^\s,]+)")
@@ -69,3 +74,18 @@ def _name(image: str) -> str:
 def _with_version(tag: str) -> str:
     name = tag.rpartition("/")[2]
     return name if ":" in name else f"{name}:latest"
+
+
+@contextlib.contextmanager
+def exclusive_tags(tags: Collection[str], report: Callable[[str], object]) -> Iterator[None]:
+    """Keep this user's other commands from building these tags, or one would deploy the image that another has built."""
+    with contextlib.ExitStack() as locks:
+        for tag in sorted(tags):
+            name = hashlib.sha256(tag.encode()).hexdigest()[:16]
+            lock = locks.enter_context(open(private_directory("builds") / name, "ab"))
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                report(one_line(f"Waiting for another command that builds {tag}"))
+                fcntl.flock(lock, fcntl.LOCK_EX)
+        yield

@@ -17,7 +17,7 @@ from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.progress import Meter, meter_of
 from nomadpy.api_client.settings import format_command
 from nomadpy.importers.target import ImageSource
-from nomadpy.local.build_order import predecessors
+from nomadpy.local.build_order import exclusive_tags, predecessors
 from nomadpy.local.docker_cli import (
     BUILD_HOST_VARIABLE,
     Docker,
@@ -93,6 +93,11 @@ class ImageBuilder:
     def build_all(self, sources: Iterable[ImageSource]) -> None:
         """Call this first, because a service may use the tag that a later one builds."""
         pending = self._pending(source for source in sources if source.build)
+        tags = {built.tag for source in pending for built in (source, *source.bases)}
+        with exclusive_tags(tags, self._client.report):
+            self._build_all(pending)
+
+    def _build_all(self, pending: Sequence[ImageSource]) -> None:
         if len({(source.build, source.dockerfile) for source in pending}) < 2 or _limit() == 1:
             for source in pending:
                 self.provide(source)
