@@ -7,6 +7,7 @@ from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.history import (
     DEPLOYED,
+    ROLLED_BACK,
     SUBMITTED,
     Release,
     digest,
@@ -103,6 +104,8 @@ class History:
 
     def status(self, release: Release) -> str:
         """Return a release's status. One that neither the servers nor a command followed is deployed once its services are stable."""
+        if release.status == DEPLOYED and self._was_reverted(release):
+            return ROLLED_BACK
         if release.status != SUBMITTED or self.attempt_of(release):
             return release.status
         # A rollback repeats a specification, and an earlier success proves nothing about this attempt.
@@ -115,6 +118,11 @@ class History:
             for job_id, entry in release.jobs.items()
         )
         return DEPLOYED if is_stable else SUBMITTED
+
+    def _was_reverted(self, release: Release) -> bool:
+        """Whether a later release's revert went back past this one, which had not passed."""
+        attempts = filter(None, map(self.attempt_of, self.releases))
+        return any(0 < later.reverts_to < release.number < later.number for later in attempts)
 
     def rollback_target(self) -> Release | None:
         """Return the last good release, or the one before it if the stack has not changed since.

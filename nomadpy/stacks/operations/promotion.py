@@ -267,9 +267,11 @@ def choose_release(
     elif attempt and status == DEPLOYED and attempt.verdict == "unknown":
         status = "unproven"
     if status != DEPLOYED:
+        has_verdict = attempt is not None and attempt.verdict
+        advice = "Choose another" if has_verdict else "Wait for its verdict, or choose another"
         raise CliError(
-            f'No changes were made: release {release.number} of stack "{state.name}" has not passed; it is {status}. '
-            "Wait for its verdict, or choose another with -release."
+            f'No changes were made: release {release.number} of stack "{state.name}" has not passed; its status is "{status}". '
+            f"{advice} with -release."
         )
     versions = {job_id: history.versions_in(release, job_id) for job_id in release.jobs}
     if purged := sorted(job_id for job_id, rows in versions.items() if not rows):
