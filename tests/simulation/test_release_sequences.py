@@ -69,6 +69,7 @@ async def play_on_servers(plan):
             return [row.release for row in reversed(of_stack(state, "default", "app"))]
 
         running.error_ratio = plan.error_ratio
+        running.visitors = plan.visitors
         await running.up(*application(1, "good", plan.shape, plan.replicas))
         await asyncio.sleep(15)
         for version, entry in enumerate(plan.rounds, 2):

@@ -18,6 +18,7 @@ from nomadpy.runtime.units import SECOND
 from nomadpy.server.applications.releases.judging import verdicts
 from nomadpy.server.applications.releases.observing.baseline import (
     broken_paths,
+    representative,
     stricter,
     traffic_baseline,
 )
@@ -97,7 +98,7 @@ class Model:
                     time=0,
                     namespace="default",
                     service="web",
-                    client=str(self._random.randrange(20)),
+                    client=str(self._random.randrange(self._plan.visitors)),
                     method=method,
                     host="site",
                     path=path,
@@ -111,9 +112,7 @@ class Model:
     def _baseline(self):
         """Return the baseline, and whether the front page is checked."""
         running = {"proxy", *(instance.id for instance in self._serving)}
-        traffic = traffic_baseline(
-            [entry for entry in self._log[-300:] if entry.alloc_id in running]
-        )
+        traffic = traffic_baseline(representative(self._log[-1000:], running))
         is_checked = self._page(self._serving[0]) == 200
         baseline = Baseline(traffic={"web": traffic})
         outages = broken_paths(baseline, self._log[-1000:])

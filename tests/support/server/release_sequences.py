@@ -38,6 +38,8 @@ class Sequence(NamedTuple):
     shape: str
     error_ratio: float
     rounds: list[Round]
+    visitors: int = 20
+    """Behind a CDN, or with one API client, all requests have the same address."""
 
     @property
     def replicas(self):
@@ -64,7 +66,9 @@ def sequence(seed):
 
     rounds = [one_round() for _ in range(chance.choice((2, 3)))]
     rounds[-1] = rounds[-1]._replace(patience_s=None)
-    return Sequence(seed, chance.choice(SHAPES), chance.choice((0, 0, 0.02)), rounds)
+    shape = chance.choice(SHAPES)
+    error_ratio = chance.choice((0, 0, 0.02))
+    return Sequence(seed, shape, error_ratio, rounds, visitors=chance.choice((20, 20, 1)))
 
 
 @dataclass
@@ -113,10 +117,10 @@ def violations(plan, truth):
         if must_stay and outcome.verdict == "fail":
             yield f"{name} failed: {outcome.reason}"
         # Without a log of which instance served a request, errors that only some requests get cannot be attributed.
-        is_obscure = outcome.kind == "half-fails-soon" and plan.shape in (
-            "own-proxy",
-            "published-port",
-        )
+        is_unattributed = plan.shape in ("own-proxy", "published-port")
+        # Nor can they fail a release without an experiment if they all belong to one visitor.
+        is_unattributed |= plan.visitors == 1 and not plan.overlaps
+        is_obscure = outcome.kind == "half-fails-soon" and is_unattributed
         if outcome.verdict == "unknown" and not (
             is_disturbed or is_obscure or outcome.is_overtaken
         ):

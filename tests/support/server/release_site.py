@@ -69,6 +69,7 @@ class Site:
         self.app = app
         self.visits = []
         self.unrouted = 0
+        self.visitors = 20
         self.error_ratio = 0
         self.outage_until_s = 0
         self.form_outage_until_s = 0
@@ -277,7 +278,7 @@ class Site:
             time=self._now_ns(),
             namespace="default",
             service=service_name,
-            client=f"192.0.2.{self._random.randrange(20)}",
+            client=f"192.0.2.{self._random.randrange(self.visitors)}",
             method=method,
             host=HOST,
             path=path,

@@ -130,6 +130,7 @@ async def test_an_outage_that_is_under_way_neither_excuses_nor_fails_a_release(
     shape, outage, kind, verdict
 ):
     async with site() as running:
+        running.visitors = 1
         await running.up(*application(1, "good", shape, 1))
         await running.up(*application(2, "good", shape, 1), until="done")
         setattr(running, outage, running.now_s + 45)

@@ -78,6 +78,7 @@ class Symptoms:
         self._working = {path for entry in self._traffic.values() for path in entry.working_paths}
         self._excused = {path for entry in self._traffic.values() for path in entry.failing_paths}
         self._outages = set(baseline.outages or ())
+        self._working |= self._outages
         self._urls_since_s: dict[str, float] = {}
         self._url_scores: dict[str, float] = {}
         self._streaks: dict[str, _Run] = {}

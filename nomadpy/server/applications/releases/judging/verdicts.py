@@ -33,6 +33,8 @@ _RETRY_S = 45
 """The pause between experiments, which are repeated because an outage can hide a bad release."""
 _CONFIRM_S = 45
 """How soon a path must fail again without the control that seemed to help it."""
+_PERSISTENT_S = 35
+"""A symptom that never lasts gets an experiment once it has added up to this. One stray error is forgotten sooner."""
 _WARM_UP_S = 15
 """How long caches get to fill before latencies count."""
 
@@ -96,15 +98,18 @@ class _Watch:
         self._previous: Observation | None = None
         self._now_s = self._deadline_s = self._watched_s = 0.0
         self._quiet_after_s = self._excused_until_s = self._retry_s = self._helped_until_s = 0.0
+        self._symptom_s = 0.0
         self._concern = self._excuse = ""
         self._experiment: Experiment | None = None
         self._helped_path: str | None = None
 
     def add(self, observation: Observation) -> Judgment:
-        self._advance_clock(observation)
+        step_s = self._advance_clock(observation)
         if excuse := observation.disturbance or observation.stopped:
             self._excuse, self._excused_until_s = excuse, self._now_s + _RECOVERY_S
         symptom = self._symptoms.add(observation, self._now_s)
+        if symptom and not (observation.unhealthy or self._experiment):
+            self._symptom_s += step_s
         if observation.is_blind:
             symptom = Symptom("no node could check the stack's URLs")
         if failure := self._fact(observation):
@@ -128,7 +133,8 @@ class _Watch:
     def _is_excused(self) -> bool:
         return self._now_s < self._excused_until_s
 
-    def _advance_clock(self, observation: Observation) -> None:
+    def _advance_clock(self, observation: Observation) -> float:
+        """Return the seconds since the previous observation."""
         previous, self._previous = self._previous or observation, observation
         step_s = min(max(observation.time - previous.time, 0) / SECOND, _MAX_GAP_S)
         self._now_s += step_s
@@ -138,6 +144,7 @@ class _Watch:
             self._watched_s += step_s
         if self._watched_s > _WARM_UP_S:
             self._warm.append(observation)
+        return step_s
 
     def _suspect(self, concern: str, quiet_s: float) -> None:
         self._concern = concern
@@ -173,6 +180,9 @@ class _Watch:
                 return f"{symptom.text}, and it worked only while an old instance ran too"
             if self._now_s >= self._retry_s and observation.control != "needless":
                 self._experiment = Experiment(symptom)
+        elif symptom and self._symptom_s >= _PERSISTENT_S and observation.control == "none":
+            self._symptom_s = 0
+            self._experiment = Experiment(symptom)
         else:
             self._experiment = None
         return None

@@ -3,7 +3,7 @@
 import asyncio
 import statistics
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -87,6 +87,22 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
     )
 
 
+def representative(
+    requests: Sequence[LoggedRequest], running: Collection[str]
+) -> list[LoggedRequest]:
+    """Return the requests of the running allocations, and earlier successes for the paths that those have yet to serve.
+
+    The errors of instances that have been replaced would excuse the same errors in this release.
+    """
+    served = {path_name_of(request) for request in requests if request.alloc_id in running}
+    return [
+        request
+        for request in requests
+        if request.alloc_id in running
+        or (request.status < 400 and path_name_of(request) not in served)
+    ]
+
+
 def broken_paths(baseline: Baseline, requests: Sequence[LoggedRequest]) -> list[str]:
     """Return the failing paths that some of these requests have succeeded on."""
     worked = {path_name_of(request) for request in requests if request.status < 400}
@@ -123,9 +139,8 @@ async def _measure(services: Services, row: StoredRelease, jobs: Sequence[Job]) 
         plan_trials(services, row, since_s),
         asyncio.gather(*map(nodes.ports, updated)),
     )
-    # The errors of instances that have been replaced would excuse the same errors in this release.
     running = {alloc.id for job in jobs for alloc in current_allocations(state, job)}
-    requests = [request for request in listed.requests if request.alloc_id in running]
+    requests = representative(listed.requests, running)
     databases = [job for job in state.jobs(release.namespace) if DATABASE_META in (job.meta or ())]
     suspects = changed | row.fallback.digests.keys()
     excluded = suspects | workers_among(jobs)
