@@ -144,10 +144,9 @@ async def play(event, activity, keeps_results):
             await asyncio.sleep(0.5)
         for run_id in later:
             run = await pool.result(run_id)
-            # Runs that may have crashed a worker each get one to themselves.
-            has_no_room = (
-                event in (crashed, hung) and len(pool.executions(busy[0]) if busy else ()) > 1
-            )
+            # Runs that may have crashed a worker each get one to themselves, and repeated ones can share a batch with any.
+            is_repeated = bool(busy) and len(pool.executions(busy[0])) > 1
+            has_no_room = is_repeated and (event in (crashed, hung) or activity == "batch")
             limit_s = MAX_FROZEN_WAIT_S if event is hung else MAX_WAIT_S
             assert has_no_room or run.finish_time - run.submit_time < limit_s * SECOND, "it waited"
         for run_id in (*busy, *later):

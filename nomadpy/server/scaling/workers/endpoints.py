@@ -82,6 +82,8 @@ def news(snapshot: Snapshot, request: WorkerPoll) -> Assignments:
         return Assignments(
             index=snapshot.index, has_ended=True, is_busy=bool(rows), session=session
         )
+    # An agent that restarts forms its batches again from this order.
+    rows.sort(key=lambda row: (row.warm.index if row.warm else 0, row.run.create_index))
     runs = [
         _assignment(snapshot, row, row.warm)
         for row in rows
