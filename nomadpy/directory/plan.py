@@ -73,7 +73,7 @@ class DirectoryPlan:
     def uncompared_secrets(self) -> list[str]:
         """The names of the secrets and variables' items whose stored values may differ without showing in the plan."""
         is_management = self.cluster.response.is_management
-        names = set()
+        names: set[str] = set()
         for key, row in self.cluster.declared.items():
             if key in self.cluster.stored:
                 references = (secret.name for _, secret in references_in(row.spec))
