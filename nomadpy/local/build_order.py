@@ -4,13 +4,14 @@ A Dockerfile can start from another service's image without the Compose file dec
 """
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from fnmatch import fnmatchcase
+lazy import fcntl
 
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.logins import private_directory
 from nomadpy.importers.target import ImageSource
 from nomadpy.runtime.printable import one_line
@@ -82,7 +83,12 @@ def exclusive_tags(tags: Collection[str], report: Callable[[str], object]) -> It
     with contextlib.ExitStack() as locks:
         for tag in sorted(tags):
             name = hashlib.sha256(tag.encode()).hexdigest()[:16]
-            lock = locks.enter_context(open(private_directory("builds") / name, "ab"))
+            try:
+                lock = locks.enter_context(open(private_directory("builds") / name, "ab"))
+            except OSError as error:
+                raise CliError(
+                    f"Cannot create {error.filename}: {error.strerror}. Set NOMADPY_CONFIG_DIR to a writable directory."
+                ) from error
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:

@@ -45,6 +45,8 @@ def _isolated_directory(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch)
     (tmp_path / "ssh").write_text("#!/bin/sh\nexit 255\n")
     (tmp_path / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    # Commands that set up hosts would each compress this whole checkout first.
+    monkeypatch.setattr("nomadpy.provisioning.software.bundle.Bundle._pack", lambda _: b"")
     # Nor must `cluster download` reach a real channel.
     monkeypatch.setenv("NOMADPY_CONDA_CHANNEL", tmp_path.as_uri())
     (tmp_path / "folder").mkdir()

@@ -18,7 +18,7 @@ def canceled(monkeypatch):
     """The IDs of the canceled runs. A run's ID is its key, and the run "deleted" no longer exists."""
     run_ids = []
 
-    def cancel_run(_, run_id):
+    def cancel_run(_, run_id, **_options):
         if run_id == "deleted":
             raise sdk.NotFoundError("run not found")
         run_ids.append(run_id)

@@ -187,7 +187,7 @@ def test_a_context_that_stays_on_a_runner_is_reported(
     monkeypatch.delenv("CI_SHARED_ENVIRONMENT", raising=False)
     for name in ("read_file", "from_settings", "verify_and_save"):
         monkeypatch.setattr(context_sharing, name, Mock())
-    monkeypatch.setattr(context_sharing, "_decode", lambda _: (Mock(), None))
+    monkeypatch.setattr(context_sharing, "_decode", lambda _: (Mock(), None, ""))
     context_sharing.import_.function(SimpleNamespace(operand=lambda: "-", options=Options({})))
     assert ("later jobs on this runner" in capsys.readouterr().err) == warns
 

@@ -11,6 +11,7 @@ from tests.support.cli.faking import fake_agent, run
 
 METHOD = ("-type=JWT", "-max-token-ttl=1h", "-token-locality=local", "-config={}")
 EXTRA_ARGUMENTS = {
+    "stack promote": ["-to-namespace=other"],
     "stack env set": ("-env-file=.env",),
     "env set": ("A=1",),
     "scale": ("a=1",),
@@ -85,7 +86,10 @@ CONTEXT_ONLY = {"cluster rotate-credentials"}
 FILE_REJECTING_COMMANDS = {
     "namespace apply",
     "quota apply",
+    "cluster apply",
     "cluster import-ca",
+    "cluster plan",
+    "stack apply",
     "image push",
     "ingress middleware apply",
     "kv import",
