@@ -26,7 +26,7 @@ CALLERS = 8
 SECONDS = 5
 _CALLER = Path(__file__).with_name("small_runs_caller.py")
 _WORKER = "from nomadpy import sdk; sdk.serve(lambda work: 2 * int(work.meta['n']))"
-_AGENT = {
+AGENT = {
     "bind_addr": "127.0.0.1",
     "advertise": {"http": "127.0.0.1", "rpc": "127.0.0.1"},
     "server": {"enabled": True, "bootstrap_expect": 1},
@@ -48,7 +48,7 @@ _JOB = {
 
 
 @contextlib.contextmanager
-def _started(*command: str | Path) -> Iterator[None]:
+def started(*command: str | Path) -> Iterator[None]:
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             yield
@@ -97,12 +97,12 @@ def main() -> None:
     isolated_host.rerun_inside("bench.small_runs")
     work = Path(tempfile.gettempdir())
     config = work / "agent.json"
-    config.write_text(json.dumps(_AGENT | {"data_dir": str(work / "data")}))
+    config.write_text(json.dumps(AGENT | {"data_dir": str(work / "data")}))
     worker = ("-A", _CALLER.stem, "worker", "-c", "4", "--without-mingle")
     with (
-        _started(sys.executable, "-m", "nomadpy", "agent", "-config", config),
-        _started(redis, "--dir", work, "--appendonly", "yes", "--appendfsync", "always"),
-        _started(celery, "--workdir", _CALLER.parent, *worker),
+        started(sys.executable, "-m", "nomadpy", "agent", "-config", config),
+        started(redis, "--dir", work, "--appendonly", "yes", "--appendfsync", "always"),
+        started(celery, "--workdir", _CALLER.parent, *worker),
     ):
         until(_register, seconds=60, what="the agent")
         _compare(celery.with_name("python"), rounds)

@@ -17,7 +17,7 @@ from tests.support.real_cluster import real_cluster
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
-PACKAGES = ("onnxruntime", "tokenizers>=1,<2", "huggingface_hub")
+PACKAGES = ("tract", "tokenizers>=1,<2", "huggingface_hub")
 TIMEOUT = timedelta(minutes=3)
 
 
@@ -27,7 +27,7 @@ def cosine(first, second):
 
 
 def test_the_model_serves_from_zero_workers(tmp_path, monkeypatch):
-    libraries = HOME / f"embedding-{sys.implementation.cache_tag}"
+    libraries = HOME / f"embedding-tract-{sys.implementation.cache_tag}"
     if not libraries.exists():
         uv = f"{sys.prefix}/bin/uv"
         install(uv, "pip", "install", "-q", "-p", sys.executable, "--target", libraries, *PACKAGES)
