@@ -17,6 +17,7 @@ from nomadpy.models.jobs.run import (
     CANCELED,
     GENERATED_KEY_PREFIX,
     QUEUED,
+    RESUME_KEY_PREFIX,
     SUCCEEDED,
     Run,
     RunInstance,
@@ -272,7 +273,7 @@ def _start_if_room(
 
 def _next_attempt(transport: Transport, run: Run) -> Run:
     # With this key, a map that is interrupted again finds the same attempt.
-    route = partial(runs.retry_run, run_id=run.id, key=f"resume-{run.id}")
+    route = partial(runs.retry_run, run_id=run.id, key=RESUME_KEY_PREFIX + run.id)
     try:
         return transport.call(route, is_write=True)
     except ConflictError:

@@ -28,6 +28,8 @@ HELD_BY_RESTORE = (
 )
 """The reason of a run that a restore canceled."""
 
+RESUME_KEY_PREFIX = "resume-"
+"""With a canceled run's ID, this is the idempotency key of the attempt that the SDK's `map` starts in its place."""
 GENERATED_KEY_PREFIX = "auto-"
 """Starts an idempotency key that only guards one request's retries. Other keys last for the whole retention."""
 KEPT_KEYS_FORMAT = 16

@@ -6,7 +6,7 @@ from nomadpy.fsm.commands import RunsDelete
 from nomadpy.hcl.durations import duration_or_none
 from nomadpy.models.calls import Write
 from nomadpy.models.envelope import Answer
-from nomadpy.models.jobs.run import QUEUED, RUNNING, STATES, HistoryKey
+from nomadpy.models.jobs.run import CANCELED, QUEUED, RESUME_KEY_PREFIX, RUNNING, STATES, HistoryKey
 from nomadpy.rpc.dispatch import CallContext
 from nomadpy.rpc.methods import runs
 from nomadpy.runtime.errors import InvalidRequestError
@@ -17,6 +17,7 @@ from nomadpy.server.workloads.runs.history import Listing, list_runs, require_hi
 from nomadpy.server.workloads.runs.retention import IN_ONE_ENTRY
 from nomadpy.state.archived_runs import history_key
 from nomadpy.state.schema import RUN_NOTICES
+from nomadpy.state.tables.runs import with_key
 
 MAX_PER_REQUEST = 5000
 _PAGE = 1000
@@ -60,6 +61,9 @@ class BulkDeletion:
                 for row in rows[:_PAGE]
                 if row.run.finished and row.run.finish_time <= latest_ns
                 if snapshot.rows(RUN_NOTICES).get(row.run.id) is None
+                # A resumed `map` finds a later attempt only through the canceled run that has its key.
+                if state != CANCELED
+                or not with_key(snapshot, job, RESUME_KEY_PREFIX + row.run.id, None)
             ]
             if len(rows) <= _PAGE or rows[-1].run.submit_time > latest_ns:
                 break

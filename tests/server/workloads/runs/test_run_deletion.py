@@ -13,7 +13,7 @@ from nomadpy.runtime.errors import NomadError, NotFoundError
 from nomadpy.server.workloads.runs import deletion
 from nomadpy.simulator.real_agents.scripted_workers import ScriptedExchange
 from nomadpy.state.tables import run_files, run_limits
-from tests.support.server.run_world import canceled, finish, submit, work
+from tests.support.server.run_world import canceled, finish, retry, submit, work
 from tests.support.server.server_world import running
 from tests.support.server.worker_world import worker_pool
 
@@ -44,6 +44,16 @@ async def test_results_are_deleted_by_age_and_state(monkeypatch, is_archived):
         assert await listed(world) == [recent["ID"], unfinished["ID"]]
         with pytest.raises(NomadError, match="older_than must be"):
             await world.write(runs.DELETE_ALL, "work")
+
+
+async def test_deleting_canceled_runs_keeps_those_that_a_map_has_resumed():
+    async with running() as world:
+        await world.register(work())
+        await canceled(world)
+        resumed = await canceled(world, key="item-1")
+        await retry(world, resumed, key=f"resume-{resumed['ID']}")
+        await world.write(runs.DELETE_ALL, "work", flags={"older_than": "0s", "state": "canceled"})
+        assert await listed(world, "canceled") == [resumed["ID"]]
 
 
 async def test_a_run_is_found_by_the_start_of_its_id():
