@@ -127,7 +127,7 @@ class History:
     def rollback_target(self) -> Release | None:
         """Return the last good release, or the one before it if the stack has not changed since.
 
-        An interrupted rollback keeps its target.
+        One that did not pass is the last resort. An interrupted rollback keeps its target.
         """
         if (number := self.unfinished.rollback_to) and self.releases:
             # Recording the rollback as the newest release can have dropped the target.
@@ -135,4 +135,9 @@ class History:
         good = [release for release in self.releases if self.status(release) == DEPLOYED]
         if good and good[-1] is self.releases[-1] and self.is_current(good[-1]):
             good = [release for release in good if not same_jobs(release.jobs, good[-1].jobs)]
-        return good[-1] if good else None
+        passed = [release for release in good if not self._is_unproven(release)]
+        return next(reversed(passed or good), None)
+
+    def _is_unproven(self, release: Release) -> bool:
+        verdicts = {row.verdict for row in self._attempts if row.history_time == release.time_ns}
+        return "unknown" in verdicts and "pass" not in verdicts

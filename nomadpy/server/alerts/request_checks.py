@@ -153,7 +153,8 @@ def _problem(
         inspect = command("ingress traffic", namespace, condition.subject.removeprefix("service/"))
     restart_ns = _restart_ns(facts, condition, job_ids)
     next_step = f"See {inspect} and the application's logs."
-    if (release := _recent_release(facts, condition, job_ids, restart_ns)) and stack:
+    release = _recent_release(facts, condition, job_ids, restart_ns)
+    if release and stack and len(facts.releases_of(facts.state, namespace, job_ids)) > 1:
         next_step += f" To undo the release, run {command('stack rollback', namespace, stack)}."
     problem = condition.problem(
         severity,
