@@ -1,6 +1,6 @@
 """Compare the real requests that a service's new and old instances serve at the same time.
 
-Both get the same mix of requests, so background errors, scanners and an outside outage affect them alike.
+Background errors, scanners and an outside outage affect both alike, as long as they get the same kinds of requests.
 """
 
 import math
@@ -31,6 +31,13 @@ class _Side:
     is_comparable: bool = False
     error_times_s: list[float] = field(default_factory=list)
 
+    def merge(self, other: _Side) -> None:
+        self.requests += other.requests
+        self.errors += other.errors
+        self.visitors |= other.visitors
+        self.is_comparable |= other.is_comparable
+        self.error_times_s = sorted([*self.error_times_s, *other.error_times_s])
+
 
 class Comparison:
     """The requests of one job, by path and all together."""
@@ -55,7 +62,7 @@ class Comparison:
     def result(self) -> tuple[str | None, float]:
         """Return why the new instances are worse, if they are, and otherwise how many seconds the comparison should get."""
         least_chance = 1.0
-        for path, (new, old) in (*self._paths.items(), ("", (self.new, self.old))):
+        for path, (new, old) in (*self._paths.items(), ("", self._comparable_total())):
             if not (old.requests and new.errors and _is_clearly_higher(new, old)):
                 continue
             chance = _chance_of(new, old)
@@ -73,6 +80,20 @@ class Comparison:
         has_gap = any(old.requests >= _BUSY_PATH and not new.requests for new, old in sides)
         usual_s = _GAP_S if has_gap else 0
         return None, next((s for limit, s in _PATIENCE_S if least_chance <= limit), usual_s)
+
+    def _comparable_total(self) -> tuple[_Side, _Side]:
+        """Leave out the paths that fail on both, and the busy ones that only the new instances have served.
+
+        Round-robin can send every request for a path to the same instance, if a client repeats a cycle of requests.
+        """
+        totals = (_Side(), _Side())
+        for new, old in self._paths.values():
+            is_one_sided = not old.requests and new.requests >= _MIN_ERRORS
+            fails_on_both = old.errors and new.requests and not _is_clearly_higher(new, old)
+            if not (is_one_sided or fails_on_both):
+                totals[0].merge(new)
+                totals[1].merge(old)
+        return totals
 
 
 def _is_clearly_higher(new: _Side, old: _Side) -> bool:

@@ -24,7 +24,7 @@ from nomadpy.server.applications.releases.judging.experiment import Experiment
 from nomadpy.server.applications.releases.judging.symptoms import Symptom, Symptoms, slowness
 from nomadpy.server.applications.releases.judging.trials import TrialJudge
 
-OUTAGE_NOTE = "An instance of the last good release failed in the same way, so the cause is probably outside this release."
+OUTAGE_NOTE = "For a while, an instance of the last good release failed too, so the cause of those errors was probably outside this release."
 _MAX_GAP_S = 30
 """A longer time between two observations, such as one without a leader, counts only as this much."""
 _RECOVERY_S = 30
