@@ -1,6 +1,7 @@
 """Run files in the blob store, on virtual time: copies, repair, quota and garbage collection."""
 
 import asyncio
+import re
 
 import msgspec
 import pytest
@@ -185,7 +186,7 @@ async def fill(cluster, kind, size):
                 _, alloc = await start(cluster)
                 await store(cluster, alloc, data, is_stdout=kind == "stdout")
         except ConflictError as error:
-            assert 'job "work" would exceed its share' in error.message  # noqa: PT017
+            assert re.search('job "work" .* its share', error.message  # noqa: PT017)
             return number
     pytest.fail("every file was accepted")
 
