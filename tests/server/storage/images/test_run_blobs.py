@@ -186,7 +186,7 @@ async def fill(cluster, kind, size):
                 _, alloc = await start(cluster)
                 await store(cluster, alloc, data, is_stdout=kind == "stdout")
         except ConflictError as error:
-            assert re.search('job "work" .* its share', error.message  # noqa: PT017)
+            assert re.search('job "work" .* its share', error.message)  # noqa: PT017
             return number
     pytest.fail("every file was accepted")
 
