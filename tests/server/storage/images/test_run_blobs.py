@@ -191,7 +191,8 @@ async def fill(cluster, kind, size):
     pytest.fail("every file was accepted")
 
 
-@pytest.mark.parametrize(("kind", "accepted"), [("input", 16), ("output", 16), ("stdout", 8)])
+# A run whose input takes the last of the room is rejected, because it could store no output.
+@pytest.mark.parametrize(("kind", "accepted"), [("input", 15), ("output", 16), ("stdout", 8)])
 @pytest.mark.parametrize("scarce", ["bytes", "files"])
 async def test_one_job_can_use_most_of_the_quota_but_leaves_room_for_another(
     tmp_path, monkeypatch, kind, accepted, scarce
