@@ -215,6 +215,9 @@ class _Record:
                     created[name] = identity_or_any("")
             elif key in cluster.declared and identity != PENDING and key.kind in WORKLOADS:
                 created[name] = identity
+            elif key.kind == "job" and identity == jobs.identity_of(self._clients.of(key), key):
+                # Pruning only stops a job. Declaring it again starts the same one, which is no creation.
+                created[name] = identity
             else:
                 stored = cluster.stored.get(key) or stored_workload(self._clients, key)
                 if stored and identity in (PENDING, identity_or_any(stored.identity)):

@@ -241,7 +241,9 @@ class _Exporter:
         )
         # Mounted files are left out, because Compose secrets are among them.
         if set(project.sizes) != set(project.paths) or project.trees or has_uploads:
-            self._omit(key, "it builds or mounts local files; add its Compose files to its block")
+            self._omit(
+                key, "it uses local files or an uploaded image; add its Compose files to its block"
+            )
             return {}
         files = []
         for position, path in enumerate(project.paths):

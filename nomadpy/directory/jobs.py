@@ -136,6 +136,12 @@ def stored_job(client: Client, key: Key) -> StoredObject | None:
     )
 
 
+def identity_of(client: Client, key: Key) -> str | None:
+    """Return the identity of a job that exists, even if it is stopped."""
+    job = _current(client, key)
+    return None if job is None else str(job.create_index)
+
+
 def stop_job(client: Client, change: Change) -> None:
     """Stop a job. Its volumes, variables and history remain."""
     job = _current(client, change.key)

@@ -294,9 +294,12 @@ def test_jobs_follow_their_files(api, repository, planner, tmp_path):
     ).read_text()
     repository.cli("cluster", "plan", str(tmp_path / "full"))
 
-    (repository.path / "more/found.nomad.hcl").unlink()
-    repository.apply("-prune")
-    assert api.get(f"/v1/job/{name}-found")["Stop"]
+    for _ in range(2):
+        repository.write("more/found.nomad.hcl", JOB.replace("NAME", f"{name}-found"))
+        repository.apply()
+        (repository.path / "more/found.nomad.hcl").unlink()
+        repository.apply("-prune")
+        assert api.get(f"/v1/job/{name}-found")["Stop"]
 
 
 def test_a_second_run_does_not_hide_a_job_that_failed_to_deploy(repository):
