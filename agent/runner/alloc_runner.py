@@ -138,8 +138,9 @@ class AllocRunner:
 
     @property
     def is_ending(self) -> bool:
-        """Whether the allocation is stopping or has stopped."""
-        return self._stop is not None or self._end is not None or self.is_terminal
+        """Whether the allocation is stopping or has stopped, or only has its cleanup and its result left."""
+        is_stopping = self._stop is not None or self._end is not None
+        return is_stopping or self.is_terminal or self._all_tasks_dead(self.states())
 
     @property
     def stage(self) -> str:

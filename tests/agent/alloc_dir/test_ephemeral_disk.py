@@ -13,6 +13,7 @@ from nomadpy.agent.agent import Agent
 from nomadpy.agent.alloc_dir import disk_migration
 from nomadpy.agent.alloc_dir.task_dir import HostDirectories
 from nomadpy.agent.drivers.raw_exec import RawExecDriver, RawExecPolicy
+from nomadpy.agent.runner.alloc_cleanup import AllocCleanup
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.job import EphemeralDisk
 from nomadpy.rpc.method import AnyMethod, StreamMethod
@@ -134,6 +135,29 @@ def lines(alloc: Allocation) -> list[str]:
 
 
 # -- on one node --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.real_time
+async def test_a_replacement_waits_for_a_restarted_agent_to_clean_up_after_its_predecessor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = node(tmp_path)
+    servers, first = world.servers, shell(WRITE)
+    second = shell(READ, number=2, previous_allocation=first.id)
+    async with world.running():
+        servers.want(first)
+        await servers.until(lambda: servers.status(first.id) == "complete")
+    clean_up = AllocCleanup.clean_up
+
+    async def slowly(cleanup: AllocCleanup) -> None:
+        await asyncio.sleep(0.3)
+        await clean_up(cleanup)
+
+    monkeypatch.setattr(AllocCleanup, "clean_up", slowly)
+    servers.want(second)
+    async with world.running():
+        await servers.until(lambda: servers.status(second.id) in ("complete", "failed"))
+    assert servers.status(second.id) == "complete"
 
 
 @pytest.mark.real_time
