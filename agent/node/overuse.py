@@ -45,7 +45,7 @@ class OveruseTracker:
     ) -> None:
         """Take the usage by allocation ID. An early sample comes between the regular ones, while a task is new.
 
-        A new service's memory counts at once, because the next job may be placed within seconds.
+        A new service's memory counts immediately, because the next job may be placed within seconds.
         """
         steps = Load(
             *(

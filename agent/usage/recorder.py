@@ -110,7 +110,7 @@ class UsageRecorder:
                 await self._run_blocking(self._store.close)
 
     async def next_use(self) -> Use:
-        """Wait for the next periodic or early sample, and return the usage since the last call. The first call measures at once."""
+        """Wait for the next periodic or early sample, and return the usage since the last call. The first call measures immediately."""
         if self._has_reported_use:
             await self._has_use.wait()
         else:

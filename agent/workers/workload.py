@@ -122,7 +122,7 @@ class Workload:
                     self._finish(execution, execution.failure)
 
     def give_up_on_frozen_task(self) -> None:
-        """Restart the task at once. Its runs end as if it had crashed."""
+        """Restart the task immediately. Its runs end as if it had crashed."""
         self._note_company()
         for execution in self.executions.values():
             if execution.is_at_worker and execution.ending != "canceled":

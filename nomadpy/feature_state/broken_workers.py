@@ -3,7 +3,7 @@
 Failures alone prove nothing, so a worker is broken only if it keeps failing where others succeed. It gets a strike when a
 run that it failed succeeds on another worker, and when it fails again after others have succeeded several times in a row.
 One success clears its record, so it is the first choice for new runs. Between failures it pauses, because a worker that
-fails at once would otherwise take the whole queue.
+fails immediately would otherwise take the whole queue.
 """
 
 from msgspec.structs import replace

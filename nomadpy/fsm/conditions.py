@@ -25,7 +25,7 @@ def modify_index(row: Any) -> int:
 
 
 def violation(state: Snapshot, condition: Condition) -> ConflictError | None:
-    """Return the error for a condition that does not hold."""
+    """Return the error for a condition that is not met."""
     if condition.key:
         key = condition.key[0] if len(condition.key) == 1 else condition.key
         current = modify_index(state.tables[condition.table].get(key))

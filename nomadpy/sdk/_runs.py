@@ -259,7 +259,7 @@ def map_runs(
 def _start_if_room(
     transport: Transport, job_id: str, options: RunOptions, deadline: Deadline
 ) -> Run | None:
-    """Return an item's run, or None after a pause if the job has no room. A canceled run is followed by its next attempt."""
+    """Return an item's run, or None after a pause if the job is at capacity. A canceled run is followed by its next attempt."""
     try:
         run = submit(transport, job_id, options)
         while run.state == CANCELED:

@@ -75,7 +75,7 @@ def apply_audit_settings(
     """Apply the cluster's `audit.*` settings, or without any, return to the default. Raises ConfigError.
 
     Unlike the block, these keep the log's size bounded and its delivery best-effort by default, because they apply to every
-    agent at once, and undoing them needs the API.
+    agent immediately, and undoing them needs the API.
     """
     default = audit_sink(config)
     sink = replace(

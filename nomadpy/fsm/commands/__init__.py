@@ -29,7 +29,7 @@ class Entry[C: Command = Command](msgspec.Struct, frozen=True, kw_only=True, omi
     """A log entry. `now_ns` is the Unix time when it was proposed.
 
     An entry that repeats a nonempty `request_id` returns the first entry's result and changes nothing. One whose
-    `condition` does not hold changes nothing either, and returns a ConflictError.
+    `condition` is not met changes nothing either, and returns a ConflictError.
     """
 
     command: C

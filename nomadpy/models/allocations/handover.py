@@ -117,7 +117,7 @@ def must_wait(alloc: Allocation, previous: Allocation) -> bool:
 
 
 def can_overlap(previous: Allocation) -> bool:
-    """Whether this is a warm worker whose replacement can start while it finishes its runs, if there is room for both."""
+    """Whether this is a warm worker whose replacement can start while it finishes its runs, if there is capacity for both."""
     job = previous.job
     group = find_group(job, previous.task_group) if runs_workers(job) else None
     if group is None or keeps_disk(previous):

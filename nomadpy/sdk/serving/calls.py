@@ -52,7 +52,7 @@ class Call:
             task.get_loop().call_soon_threadsafe(task.cancel)
 
     def interrupt(self) -> None:
-        """Raise Interrupted in a function that goes on. That can leave the process in any state, so it must be restarted."""
+        """Raise Interrupted in a function that keeps running. That can leave the process in any state, so it must be restarted."""
         with self._lock:
             if self._thread_id is not None:
                 self.works[0].restart_worker()

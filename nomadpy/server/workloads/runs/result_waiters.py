@@ -16,7 +16,7 @@ class ResultWaiters:
         store.subscribe(self._changed, (RUNS.name,))
 
     async def wait(self, run_id: str, timeout_s: float) -> None:
-        """Return once a run has finished or the time is up, or at once if another caller is waiting for it."""
+        """Return once a run has finished or the time is up, or immediately if another caller is waiting for it."""
         row = self._store.snapshot().rows(RUNS).get(run_id)
         if row is None or row.run.finished or row.hold == "time" or run_id in self._waiting:
             return
