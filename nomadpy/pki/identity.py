@@ -72,9 +72,8 @@ class SigningKey:
 
     def sign(self, claims: Mapping[str, Any]) -> str:
         """The claims as a compact JWT whose header names this key."""
-        return jwt.encode(
-            dict(claims), self._private, algorithm=ALGORITHM, headers={"kid": self.key_id}
-        )
+        key = jwt.Key.load(self._private, ALGORITHM)
+        return jwt.encode(dict(claims), key, headers={"kid": self.key_id})
 
     def public(self) -> rsa.RSAPublicKey:
         """The public key that verifies signatures."""
@@ -215,8 +214,7 @@ def verify_identity(
         key = next(known for known in keys if known.key_id == key_id)
         claims: dict[str, Any] = jwt.decode(
             token,
-            signing_key(key).public(),
-            algorithms=[ALGORITHM],
+            jwt.Key.load(signing_key(key).public(), ALGORITHM),
             audience=audience,
             # Time is an input here; PyJWT would read the system's clock.
             options={"verify_exp": False, "verify_nbf": False, "verify_iat": False},

@@ -392,14 +392,14 @@ def test_the_token_of_a_task_verifies_against_the_published_keys(cluster: RealCl
         keys = jwt.PyJWKSet.from_dict(published)
         header = jwt.get_unverified_header(in_env)
         claims = jwt.decode(
-            in_env, keys[header["kid"]].key, algorithms=[header["alg"]], audience="bank.example"
+            in_env, keys[header["kid"]], algorithms=[header["alg"]], audience="bank.example"
         )
         assert claims["nomad_allocation_id"] == alloc["ID"]
         assert (claims["nomad_job_id"], claims["nomad_task"]) == ("payer", "main")
         assert claims["exp"] - claims["iat"] == 3600
         with pytest.raises(jwt.InvalidAudienceError):
             jwt.decode(
-                in_env, keys[header["kid"]].key, algorithms=[header["alg"]], audience="other"
+                in_env, keys[header["kid"]], algorithms=[header["alg"]], audience="other"
             )
     cluster.stop_job("payer")
 

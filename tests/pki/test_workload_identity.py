@@ -121,7 +121,7 @@ def test_third_party_can_verify_a_token_with_the_key_set(key: RootKey) -> None:
     public_key = keys[jwt.get_unverified_header(token)["kid"]]
     options = {"verify_nbf": False, "verify_iat": False}
     claims = jwt.decode(
-        token, public_key.key, algorithms=["RS256"], audience="nomadproject.io", options=options
+        token, public_key, algorithms=["RS256"], audience="nomadproject.io", options=options
     )
     assert claims["nomad_job_id"] == "web"
 
@@ -148,7 +148,7 @@ def test_forged_tokens_are_rejected(key: RootKey) -> None:
         f"{header}.{payload[:-2]}AA.{signature}",
         other_key.sign(claims_of(token)),
         jwt.encode(claims_of(token), "", algorithm="none", headers={"kid": key.key_id}),
-        jwt.encode(claims_of(token), public["n"], algorithm="HS256", headers={"kid": key.key_id}),
+        jwt.encode(claims_of(token), jwt.Key.load(public["n"], "HS256"), headers={"kid": key.key_id}),
         SigningKey.create("unknown").sign(claims_of(token)),
         signed(key, audience=["elsewhere"])[0],
     ):

@@ -263,8 +263,8 @@ def test_operations_have_only_the_callers_permissions(stage, tmp_path):
         assert stranger.send("GET", "/ui/api/stack/paint").status == 403
         assert stranger.send("PUT", rollback).status == 403
     viewer, deployer = holder("viewer", "default"), holder("deployer", "default")
-    assert viewer.get("/ui/api/stack/paint")["Releases"] is None
-    assert "This token cannot read" in viewer.send("PUT", rollback).body
+    assert [row["Release"] for row in viewer.get("/ui/api/stack/paint")["Releases"]] == [2, 1]
+    assert viewer.send("PUT", rollback).status == 403
     assert deployer.send("PUT", "/ui/api/role-policy/viewer").status == 403
     assert deployer.send("PUT", "/ui/api/stack/paint").status == 404
     assert "must be a number" in deployer.send("PUT", "/ui/api/stack-rollback/paint").body

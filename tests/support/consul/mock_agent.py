@@ -58,7 +58,7 @@ class MockConsul:
         if body["AuthMethod"] != AUTH_METHOD:
             return 403, "ACL not found"
         keys = jwt.PyJWKSet.from_dict(self.jwks())
-        key = keys[jwt.get_unverified_header(body["BearerToken"])["kid"]].key
+        key = keys[jwt.get_unverified_header(body["BearerToken"])["kid"]]
         claims = jwt.decode(body["BearerToken"], key, ["RS256"], audience="consul.io", leeway=60)
         secret = str(uuid.uuid4())
         self.tokens[secret] = claims

@@ -32,7 +32,7 @@ class Signer:
         return {**jwk, "kid": self.key_id, "use": "sig"}
 
     def sign(self, claims: dict[str, Any]) -> str:
-        return jwt.encode(claims, self.private, algorithm="ES256", headers={"kid": self.key_id})
+        return jwt.encode(claims, jwt.Key.load(self.private, "ES256"), headers={"kid": self.key_id})
 
 
 class FakeWeb:

@@ -111,7 +111,7 @@ def base64_encode(text: str) -> str:
 
 
 def base64_decode(text: str) -> str:
-    return _decoded("base64Decode", text, b"+/")
+    return _decoded("base64Decode", text, binascii.BASE64_ALPHABET)
 
 
 def base64_url_encode(text: str) -> str:
@@ -119,7 +119,7 @@ def base64_url_encode(text: str) -> str:
 
 
 def base64_url_decode(text: str) -> str:
-    return _decoded("base64URLDecode", text, b"-_")
+    return _decoded("base64URLDecode", text, binascii.URLSAFE_BASE64_ALPHABET)
 
 
 def sha256_hex(text: str) -> str:
@@ -134,10 +134,10 @@ def hmac_sha256_hex(message: str, key: str) -> str:
     return hmac.new(to_bytes(key), to_bytes(message), hashlib.sha256).hexdigest()
 
 
-def _decoded(name: str, text: str, others: bytes) -> str:
+def _decoded(name: str, text: str, alphabet: bytes) -> str:
     stripped = text.replace("\n", "").replace("\r", "")
     try:
-        return to_text(base64.b64decode(to_bytes(stripped), others, validate=True))
+        return to_text(binascii.a2b_base64(to_bytes(stripped), strict_mode=True, alphabet=alphabet))
     except binascii.Error as cause:
         raise TemplateError(f"{name}: the input is not valid base64") from cause
 

@@ -105,7 +105,7 @@ def _encode(
     claims: dict[str, Any], key: str | bytes, algorithm: str, headers: Mapping[str, Any]
 ) -> str:
     try:
-        return jwt.encode(claims, key, algorithm=algorithm, headers=dict(headers))
+        return jwt.encode(claims, jwt.Key.load(key, algorithm), headers=dict(headers))
     except jwt.PyJWTError, ValueError, TypeError, AttributeError:
         # Omit the cause, because its text may quote the key.
         raise InvalidRequestError(

@@ -74,7 +74,7 @@ async def verified(world, token, audience):
     keys = jwt.PyJWKSet.from_dict(body(await world.call(keyring.JWKS, calls.Read())))
     claims = jwt.decode(
         token,
-        keys[jwt.get_unverified_header(token)["kid"]].key,
+        keys[jwt.get_unverified_header(token)["kid"]],
         algorithms=["RS256"],
         audience=audience,
         issuer=issuer,

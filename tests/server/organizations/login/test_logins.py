@@ -198,7 +198,7 @@ async def test_only_the_methods_private_keys_are_accepted() -> None:
         await c.rule(bind_name="deploy")
         claims = {"iss": ISSUER, "aud": "nomad", "sub": "alice", "exp": c.now_s + 300}
         # Use the public key as an HMAC secret. PyJWT rejects this, so build the token manually.
-        forged = jwt.encode(claims, SIGNER.pem.replace("-----", "") * 2, algorithm="HS256")
+        forged = jwt.encode(claims, jwt.Key.from_secret(SIGNER.pem, "HS256"))
         for token, message in (
             (forged, "signed with 'HS256'"),
             (jwt.encode(claims, None, algorithm="none"), "signed with 'none'"),
@@ -260,7 +260,7 @@ async def test_keys_of_both_edwards_curves_are_read_from_a_key_set(kind: Any) ->
         await c.method(_with(CI, config=config))
         await c.rule(bind_name="deploy")
         claims = {"iss": ISSUER, "aud": "nomad", "iat": c.now_s}
-        token = await c.log_in(token=jwt.encode(claims, private, algorithm="EdDSA"))
+        token = await c.log_in(token=jwt.encode(claims, jwt.Key.load(private, "EdDSA")))
         assert token["Policies"] == ["deploy"]
 
 

@@ -94,7 +94,7 @@ def test_an_assertion_names_its_key_by_the_certificate(tmp_path: Path) -> None:
     assert header["x5t#S256"] == base64.urlsafe_b64encode(digest).decode().rstrip("=")
     claims = jwt.decode(
         form["client_assertion"],
-        pem.public_key(),  # type: ignore[arg-type]
+        jwt.Key.load(pem.public_key(), "ES256"),
         algorithms=["ES256"],
         audience="https://idp.example",
         options={"verify_exp": False, "verify_iat": False, "verify_nbf": False},
