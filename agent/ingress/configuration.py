@@ -30,6 +30,7 @@ from nomadpy.agent.ingress.backends import (
     route_backend,
     servers_of,
 )
+from nomadpy.agent.ingress.requests import stuck
 from nomadpy.agent.ingress.rules import DENY_DOT_SEGMENTS, UNAVAILABLE, body_limit
 from nomadpy.agent.ingress.settings import IngressSettings
 from nomadpy.agent.proxy.table import HOSTS_SOCKET, waiting_socket
@@ -142,7 +143,7 @@ def configuration(site: Site, settings: IngressSettings, host: Host) -> Configur
     lines = [*_global(settings, host), *writer.scripts, *_defaults()]
     lines += _limit_addresses(writer.frontends(), settings, host)
     lines += writer.builtin_backends()
-    lines += in_progress.table()
+    lines += [*in_progress.table(), *stuck.table()]
     static, servers = list(lines), {}
     for backend, own in backends:
         static += backend
@@ -347,6 +348,8 @@ class _Writer:
 
     def _choose_backend(self) -> Iterator[str]:
         yield from in_progress.track_streams()
+        if self._settings.access_log:
+            yield from stuck.track_response()
         yield f"use_backend %[{self._prefix_map(self._targets)}]"
         yield "default_backend unknown"
 
@@ -389,6 +392,8 @@ class _Writer:
             yield from self._strip_path(route)
         if self._middleware is not None:
             yield from self._middleware.rules(route)
+        if self._settings.access_log:
+            yield from stuck.track_request(name)
         if not route.http2:
             # Some servers send a body in response to HEAD, which would corrupt the connection's next response.
             yield "http-request set-header Connection close if METH_HEAD"

@@ -6,6 +6,7 @@ import csv
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NoReturn
 
+from nomadpy.agent.ingress.requests import stuck
 from nomadpy.agent.ingress.requests.access_log import AccessLog
 from nomadpy.agent.ingress.runtime_api import HaproxyError, NotRunningError, RuntimeApi
 from nomadpy.agent.ingress.workers import Workers
@@ -22,7 +23,7 @@ MAX_CANARIES = 10_000
 
 # This clears only the peaks. Clearing the totals would lose the requests that end between the two commands, and it crashes
 # HAProxy 3.3.0 and 3.4.0 to 3.4.3.
-_READ = ("show stat -1 6 -1", "clear counters")
+_READ = ("show stat -1 6 -1", "clear counters", stuck.COMMAND)
 _RESPONSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
 _NO_RESPONSE = ("econ", "eresp", "wredis")
 """A server's failed connections, broken or late responses, and requests that were retried elsewhere."""
@@ -57,6 +58,11 @@ class Meter:
             broken = await self._access_log.take_broken_counts()
             for counts in services:
                 counts.broken = broken.get((counts.namespace, counts.service), 0)
+        if self._access_log is not None:
+            waiting = await self._access_log.note_stuck([worker.outputs[2] for worker in workers])
+            for counts in services:
+                rows = waiting.get((counts.namespace, counts.service), ())
+                counts.stuck = sum(row.requests for row in rows)
         return services
 
 
@@ -220,6 +226,7 @@ def _traffic(
             broken_per_s=counts.broken / elapsed_s,
             latency_ms=counts.latency_ms / (counts.requests or 1),
             canaries=canaries,
+            stuck=counts.stuck,
         ),
     )
 

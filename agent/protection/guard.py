@@ -22,7 +22,8 @@ from nomadpy.agent.protection import ranking
 from nomadpy.agent.protection.disk import DiskWatch
 from nomadpy.agent.protection.reservation import Reservation
 from nomadpy.agent.protection.share import LOW_MB, available_mb
-from nomadpy.agent.resources.counters import CgroupCounters
+from nomadpy.agent.protection.throttling import ThrottleWatch
+from nomadpy.agent.resources.counters import CgroupCounters, throttling
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE
 from nomadpy.agent.runner.task_messages import Launched
@@ -55,6 +56,8 @@ class _Task(ranking.Consumer):
     rejected_forks: int
     applied_score: int = 0
     verdict: str = ""
+    throttling: ThrottleWatch | None = None
+    """None for batch work, which is expected to use all the CPU time that it may."""
 
 
 class MemoryGuard:
@@ -152,6 +155,7 @@ class MemoryGuard:
         groups = [group for group in alloc.job.task_groups or () if group.name == alloc.task_group]
         score, is_compose = config.get("oom_score_adj"), is_converted(alloc.job.meta)
         has_default_score = score is None and spec.driver not in self._scored_drivers
+        is_service = alloc.job.type in ("service", "system") and not alloc.job.parent_id
         reserved_mb, limit_mb = _size_mb(change)
         return _Task(
             namespace=alloc.namespace,
@@ -167,6 +171,7 @@ class MemoryGuard:
             or (has_default_score and self.reservation is not None),
             oom_kills=process.oom_kills(directories),
             rejected_forks=process.rejected_forks(directories),
+            throttling=ThrottleWatch() if is_service else None,
         )
 
     def _pause_s(self) -> float:
@@ -189,6 +194,7 @@ class MemoryGuard:
                         t.counters.read(),
                         process.oom_kills(t.cgroups),
                         process.rejected_forks(t.cgroups),
+                        throttling(t.cgroups) if t.throttling else None,
                     )
                     for t in tasks
                 ],
@@ -198,7 +204,11 @@ class MemoryGuard:
             message = f"It saturated the host's disk at {busiest[1]:.0f} MiB/s, which slows down every other service"
             fix = "If this is not a one-time job, reduce its I/O, or give it another disk or host."
             self._record("disk-saturated", by_cgroup[busiest[0]], message, fix)
-        for task, (reading, oom_kills, rejected_forks) in zip(tasks, readings, strict=True):
+        for task, (reading, oom_kills, rejected_forks, throttled) in zip(
+            tasks, readings, strict=True
+        ):
+            if throttled:
+                self._check_throttling(task, now_s, throttled[0])
             if oom_kills > task.oom_kills:  # A task can survive the loss of one process.
                 task.oom_kills = oom_kills
                 await self._record_kernel_kill(task)
@@ -210,6 +220,12 @@ class MemoryGuard:
             if task.is_ranked and task.score != task.applied_score:
                 task.applied_score = task.score
                 await asyncio.to_thread(_set_score, task.cgroups, task.applied_score)
+
+    def _check_throttling(self, task: _Task, now_s: float, periods: int) -> None:
+        if task.throttling and (share := task.throttling.throttled_share(now_s, periods)):
+            message = f"It was throttled at its CPU limit for {share:.0%} of a minute, which slows down its responses"
+            limit = "cpus" if task.is_compose else "cpu"
+            self._record("cpu-throttled", task, message, f"Raise its {limit}, or add instances.")
 
     async def _relieve(self) -> None:
         tasks, now_s = [t for t in self._tasks.values() if not t.verdict], self._clock.monotonic()

@@ -43,6 +43,8 @@ class RouteCounts(msgspec.Struct, kw_only=True):
     requests: int = 0
     errors: int = 0
     broken: int = 0
+    stuck: int = 0
+    """The requests that have waited unusually long for a response."""
     latency_ms: int = 0
     bytes_in: int = 0
     bytes_out: int = 0

@@ -448,12 +448,18 @@ class AllocServices:
                 state = "has not passed yet" if is_starting else "is failing"
                 key = f"{identity} {state} {check.diagnosis if is_starting else ''}"
                 self._log_once(self._subject, f"Check {check.described()} {state}", key)
+            elif self._subject is not None and self._has_recovered(identity, check):
+                message = f'Check "{check.spec.definition.name}" passes again'
+                self._log_once(self._subject, message, f"{identity} passes")
         for row, ids in self._rows.values():
             # Each failure of such a check is another failover, which needs its own event.
             for identity in ids if FAILOVER_TAG in (row.tags or ()) else ():
                 if identity in self._checks and self._checks[identity].record.status == "success":
                     self._logged.discard(f"{identity} is failing ")
         self._report()
+
+    def _has_recovered(self, identity: str, check: Check) -> bool:
+        return check.record.status == "success" and f"{identity} is failing " in self._logged
 
     async def _describe_listeners(self, check: Check) -> str:
         """Return "" unless the sockets of every task that may serve the check are known."""

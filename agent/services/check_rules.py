@@ -17,6 +17,7 @@ from nomadpy.models.consul.catalog import CheckState, CheckStatus
 from nomadpy.models.jobs.lifecycle import STARTUP_CHECK
 from nomadpy.models.jobs.service import CheckRestart, Service, ServiceCheck
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.network.service_tags import ELECTED_TAG
 from nomadpy.runtime.units import SECOND
 
 Status = Literal["success", "warning", "failure", "pending"]
@@ -58,6 +59,8 @@ class CheckSpec(msgspec.Struct, frozen=True, kw_only=True):
     from_image: bool = False
     gate: Literal["", "optional", "required"] = ""
     is_startup: bool = False
+    is_elected: bool = False
+    """Whether its service has one serving instance at a time, such as a database's primary."""
 
     @property
     def interval_s(self) -> float:
@@ -97,6 +100,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     status: Status
     output: str
     code: int = 0
+    has_timed_out: bool = False
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,6 +163,7 @@ def spec_of(
         provider=service.provider,
         inside=netns,
         definition=definition,
+        is_elected=ELECTED_TAG in (service.tags or ()),
     )
 
 

@@ -9,6 +9,7 @@ import asyncio
 import heapq
 import itertools
 import math
+import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
@@ -52,6 +53,9 @@ EARLY_SHARE = 0.25
 JITTER = 0.05
 _CHECKS_PER_TICK = 20
 _PROBE_ATTEMPTS = 3
+_OVERLOAD_PER_CORE = 4
+OVERLOAD_GRACE_S = 30.0
+"""How long the check of an elected instance may keep timing out on an overloaded host."""
 MAX_REPORTED = 200
 """The maximum number of output characters in an event."""
 
@@ -163,6 +167,10 @@ class Check:
             status_code=record.outcome.code,
             timestamp=record.time_s,
         )
+
+
+def _is_host_overloaded() -> bool:
+    return os.getloadavg()[0] > _OVERLOAD_PER_CORE * (os.cpu_count() or 1)
 
 
 def _is_network_check(check: Check) -> bool:
@@ -294,6 +302,8 @@ class Checks:
         earlier_diagnosis, may_open = check.diagnosis, False
         try:
             outcome = await self._outcome(check)
+            while self._is_excused(check, outcome, started_s):
+                outcome = await self._outcome(check)
             if check.spec.gate:
                 uptime_s = started_s - check.started_s() if check.has_target() else 0
                 is_open = outcome.status == "success"
@@ -327,6 +337,12 @@ class Checks:
         if check.spec.gate and check.has_passed and not may_open:
             return
         self._schedule(check, self._next_run_s(check))
+
+    def _is_excused(self, check: Check, outcome: Outcome, started_s: float) -> bool:
+        """Whether to ignore a timeout. An overloaded host delays every response, and no other instance could take the traffic."""
+        is_serving = check.spec.is_elected and check.record.status == "success" and check.wanted
+        is_recent = self._clock.monotonic() - started_s < OVERLOAD_GRACE_S
+        return outcome.has_timed_out and is_serving and is_recent and _is_host_overloaded()
 
     async def _diagnose(self, check: Check, outcome: Outcome) -> None:
         """Find out why a new task's check gets no response. That reads /proc, so the time between attempts doubles."""

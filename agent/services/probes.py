@@ -59,7 +59,8 @@ class Probes:
                     return await self._check_grpc(spec)
                 return await self._request(spec)
         except TimeoutError:
-            return _failure(f"timed out after {spec.timeout_s:g}s")
+            output = f"nomad: timed out after {spec.timeout_s:g}s"
+            return Outcome(status="failure", output=output, has_timed_out=True)
         except _PROTOCOL_ERRORS as error:
             if getattr(error, "errno", None) == errno.ECONNREFUSED:
                 # Nomad's wording, which people search for.

@@ -1,14 +1,19 @@
 """The constraint operators: compare a node's value with the job's value.
 
-`distinct_hosts` and `distinct_property` depend on other allocations and are in placement/distinct.py.
+Those that depend on other allocations are in placement/distinct.py and placement/neighbors.py.
 """
 
+from functools import lru_cache
+
+from nomadpy.models.jobs import neighbors
 from nomadpy.models.nodes.device_attributes import Quantity, quantity
 from nomadpy.runtime.regexp import compile_pattern
 from nomadpy.scheduler.versions import satisfies
 
 DISTINCT_HOSTS = "distinct_hosts"
 DISTINCT_PROPERTY = "distinct_property"
+ALLOCATION_OPERATORS = frozenset((DISTINCT_HOSTS, DISTINCT_PROPERTY, *neighbors.OPERATORS))
+"""The operators that depend on where allocations run."""
 
 _EQUAL = frozenset({"=", "==", "is"})
 _UNEQUAL = frozenset({"!=", "not"})
@@ -85,6 +90,7 @@ def _ordered(operator: str, left: str, right: str) -> bool:
     return left_value >= right_value  # type: ignore[operator]
 
 
+@lru_cache(maxsize=64)
 def _members(text: str) -> frozenset[str]:
     return frozenset(part.strip() for part in text.split(","))
 

@@ -36,6 +36,7 @@ from nomadpy.scheduler.placement import volumes
 from nomadpy.scheduler.placement.cluster import Cluster
 from nomadpy.scheduler.placement.feasibility import Feasibility, requirements
 from nomadpy.scheduler.placement.group_placer import Choice, GroupPlacer
+from nomadpy.scheduler.placement.neighbors import NeighborRules
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import Preemptor
@@ -161,6 +162,7 @@ class _StayCheck:
         self._snapshot = snapshot
         # By group, and with per_alloc by the allocation's index.
         self._known: dict[tuple[str, int], Feasibility] = {}
+        self._neighbors: dict[str, NeighborRules] = {}
 
     def __call__(self, alloc: Allocation, group: TaskGroup) -> bool:
         job, node = self._job, self._snapshot.node(alloc.node_id)
@@ -173,7 +175,9 @@ class _StayCheck:
         if known is None:
             known = Feasibility(requirements(job, group, index))
             self._known[(group.name, index)] = known
-        return not known.problem(node)
+        if group.name not in self._neighbors:
+            self._neighbors[group.name] = NeighborRules(self._snapshot, job, group)
+        return not (known.problem(node) or self._neighbors[group.name].problem(node))
 
 
 _PlacerKey = tuple[str, int, int]

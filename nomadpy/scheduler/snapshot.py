@@ -95,6 +95,14 @@ class Snapshot(Protocol):
         """The allocations of a batch job and its runs that have not ended."""
         ...
 
+    def live_allocs_named(self, namespace: str, job_id: str) -> Iterable[Allocation]:
+        """The live allocations of a job, its runs and its warm workers."""
+        ...
+
+    def jobs_constraining(self, namespace: str, job_id: str) -> Iterable[Job]:
+        """The jobs whose `with_job` or `without_job` constraints name a job, and the job itself if it has any."""
+        ...
+
     def count_live_allocs_of(self, namespace: str, owner: str) -> int:
         """How many allocations of a batch job and its runs have not ended."""
         ...

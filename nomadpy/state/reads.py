@@ -27,6 +27,7 @@ from nomadpy.models.frameworks.framework import (
     Framework,
     FrameworkRole,
 )
+from nomadpy.models.job_owner import pool_job_id
 from nomadpy.models.jobs.job import (
     Job,
     JobSubmission,
@@ -261,6 +262,19 @@ class Reads:
     def live_allocs_of(self, namespace: str, owner: str) -> list[Allocation]:
         """The allocations of a batch job and its runs that have not ended."""
         return select(self.rows(schema.ALLOCS), "live_owner", (namespace, owner))
+
+    def live_allocs_named(self, namespace: str, job_id: str) -> list[Allocation]:
+        """The live allocations of a job, its runs and its warm workers."""
+        allocs = self.rows(schema.ALLOCS)
+        return [
+            *select(allocs, "live_job", (namespace, job_id)),
+            *select(allocs, "live_job", (namespace, pool_job_id(job_id))),
+            *(alloc for alloc in self.live_allocs_of(namespace, job_id) if alloc.job_id != job_id),
+        ]
+
+    def jobs_constraining(self, namespace: str, job_id: str) -> list[Job]:
+        """The jobs whose `with_job` or `without_job` constraints name a job, and the job itself if it has any."""
+        return select(self.rows(schema.JOBS), "constrains", (namespace, job_id))
 
     def count_live_allocs_of(self, namespace: str, owner: str) -> int:
         """How many allocations of a batch job and its runs have not ended."""

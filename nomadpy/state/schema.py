@@ -47,6 +47,7 @@ from nomadpy.models.jobs.job import (
     proxied_services_of,
     scaling_policies_of,
 )
+from nomadpy.models.jobs.neighbors import constrained_jobs
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.run import (
     QUEUED,
@@ -327,7 +328,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if job.run_policy and job.run_policy.workers and not job.stop else None
         ),
     },
-    multi_indexes={"claims": claim_keys},
+    multi_indexes={"claims": claim_keys, "constrains": constrained_jobs},
     orders={"changed": _CHANGED, "runs": _RUNS},
 )
 JOB_VERSIONS: TableSpec[VersionKey, Job] = TableSpec(

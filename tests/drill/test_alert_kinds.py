@@ -90,7 +90,13 @@ def test_every_kind_of_problem_raises_its_alert_until_it_is_repaired(empty_site)
     in_other_drills.add("dependency-failed")  # See test_dependencies.py.
     in_other_drills.add("disk-abandoned")  # See tests/agent/volumes/test_abandoned_disks.py.
     in_other_drills.add("file-not-saved")  # See tests/e2e/test_written_files.py.
-    in_other_drills |= {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}
+    in_other_drills |= {
+        "out-of-memory",
+        "memory-pressure",
+        "process-limit",
+        "disk-saturated",
+        "cpu-throttled",
+    }
     in_other_drills |= {"host-cloned", "volume-outdated", "volume-missing", "release-failed"}
     assert {
         alert.split()[0] for alert in expected | LOST_HOST

@@ -269,3 +269,25 @@ def test_an_init_containers_restart_policy_overrides_its_pods(pod_policy, policy
     result = k8s(pod("p", {"initContainers": [init], "restartPolicy": pod_policy}))
     first, main = (bool(task.restart_policy.attempts) for task in result.group().tasks)
     assert (first, main, result.report) == (retries, not retries, [])
+
+
+def test_pod_affinity_names_the_jobs_that_it_selects():
+    def term(app):
+        return {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": app}}}
+
+    affinity = {
+        "podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term("cache")]},
+        "podAntiAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": [term("absent")],
+            "preferredDuringSchedulingIgnoredDuringExecution": [
+                {"weight": 30, "podAffinityTerm": term("db")}
+            ],
+        },
+    }
+    result = k8s(pod("web", {"affinity": affinity}), pod("cache"), pod("db"))
+    group = group_of(result, "web")
+    required = [(rule.l_target, rule.operand, rule.r_target) for rule in group.constraints]
+    assert ("${meta.rack}", "with_job", "cache") in required
+    (preferred,) = group.affinities
+    assert (preferred.operand, preferred.r_target, preferred.weight) == ("without_job", "db", 30)
+    assert "selects no other workload" in reasons(result)

@@ -235,3 +235,24 @@ def test_package_lists_are_fetched_again_after_an_interrupted_update(root, tmp_p
         # A rerun finds the files as they are in the middle of an update.
         with packages._durable_lists():
             assert not torn.exists()
+
+
+@pytest.mark.parametrize(
+    ("programs", "expected"),
+    [
+        ({"systemd-detect-virt": 1}, ["systemd-timesyncd"]),
+        ({"systemd-detect-virt": 1, "chronyd": 0}, []),
+        ({"systemd-detect-virt": 0}, []),
+    ],
+)
+def test_only_a_host_with_its_own_clock_and_no_time_service_gets_one(
+    tmp_path, monkeypatch, programs, expected
+):
+    for name, code in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\nexit {code}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setattr(packages, "_TIME_SERVICES", ("chronyd",))
+    monkeypatch.setattr(
+        "nomadpy.provisioning.host.process._environment", lambda: {"PATH": str(tmp_path)}
+    )
+    assert packages.missing_for_clock() == expected

@@ -183,9 +183,15 @@ def test_a_plan_mentions_dns_if_there_are_sites(hosts, cluster, verb, warning, r
 @pytest.mark.parametrize("token", ["ci (deployer)", "Bootstrap Token"])
 @pytest.mark.parametrize("role", ["server", "client"])
 def test_a_change_of_servers_names_the_shared_contexts(hosts, cluster, role, token):
-    hosts.responses["/v1/acl/tokens"] = [{"Name": token}]
+    hosts.responses["/v1/acl/tokens"] = [{"Name": token, "CreateIndex": 5}]
     for line in f"add -{role} {NEW}", "remove h4":
         assert ("you shared (ci)" in cluster(line)) == (role == "server" and token.startswith("ci"))
+
+
+def test_a_context_that_lists_the_remaining_servers_need_not_be_shared_again(hosts, cluster):
+    hosts.responses["/v1/acl/tokens"] = [{"Name": "ci (deployer)", "CreateIndex": 20}]
+    cluster(f"add -server {NEW}")
+    assert "you shared" not in cluster("remove h4")
 
 
 def test_a_new_server_is_not_in_the_cluster_until_it_votes(hosts, cluster):

@@ -412,6 +412,7 @@ class ScriptedHosts:
             "Address": host.address,
             "Version": host.version,
             "NodePool": "default",
+            "CreateIndex": 10,
             "Status": "ready" if host.is_on else "down",
             "Drivers": {"docker": {"Healthy": True}},
             "SchedulingEligibility": "eligible" if host.drain is None else "ineligible",

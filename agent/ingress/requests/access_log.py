@@ -8,15 +8,18 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from nomadpy.agent.ingress.backends import backend_name
 from nomadpy.agent.ingress.haproxy import ACCESS_LOG, KEPT_LOGS, Haproxy
 from nomadpy.agent.ingress.log_rotation import text_start
 from nomadpy.agent.ingress.requests.files import read_forward, size_of
 from nomadpy.agent.ingress.requests.history import RequestHistory
 from nomadpy.agent.ingress.requests.lines import sample, time_ns
 from nomadpy.agent.ingress.requests.search import search
+from nomadpy.agent.ingress.requests.stuck import StuckByService, is_usual, parse_stuck
 from nomadpy.agent.ingress.runtime_api import Worker
 from nomadpy.models.network.requests import (
     FINE_STEP_S,
+    STUCK_S,
     NodeFigures,
     NodeFiguresRequest,
     NodeMatches,
@@ -29,6 +32,8 @@ from nomadpy.runtime.units import SECOND
 
 REPLAY_BYTES = 8 << 20
 """How much of the log a restarted agent reads: about 45,000 requests."""
+_USUAL_S = 20 * 60
+"""The period that shows how long a path normally takes."""
 UNREAD_BYTES = 1 << 18
 """How much may accumulate before it is read without a query."""
 
@@ -49,6 +54,8 @@ class AccessLog:
         self._latencies: dict[tuple[str, str], tuple[int, int]] = {}
         """Each service's requests and their total latency in milliseconds, since they were last taken."""
         self._broken: collections.Counter[tuple[str, str]] = collections.Counter()
+        self._stuck: StuckByService = {}
+        self._stuck_noted_s = 0
         self._lock = threading.Lock()
         """A thread keeps running after its caller is canceled."""
         self._figures_queue = asyncio.Lock()
@@ -84,6 +91,25 @@ class AccessLog:
 
         return await self._in_thread(take) if self._broken else {}
 
+    async def note_stuck(self, outputs: list[str]) -> StuckByService:
+        """Remember and return the requests that are stuck now. outputs: each HAProxy worker's table."""
+        now_s = self._clock.now_ns() // SECOND
+
+        def find() -> StuckByService:
+            services = parse_stuck(outputs, now_s)
+            for (namespace, service), rows in services.items():
+                query = NodeFiguresRequest(
+                    namespace=namespace, services=(service,), since_s=now_s - _USUAL_S
+                )
+                if recent := self._history.query(query).services.get(service):
+                    rows[:] = [row for row in rows if not is_usual(row, recent)]
+            return services
+
+        has_entries = any("key=" in output for output in outputs)
+        self._stuck = await self._in_thread(find) if has_entries else {}
+        self._stuck_noted_s = now_s
+        return self._stuck
+
     async def figures(self, _: object, request: NodeFiguresRequest) -> NodeFigures:
         """Client.RequestFigures: the figures up to the present."""
 
@@ -92,8 +118,18 @@ class AccessLog:
             if request.until_s is not None:
                 return self._history.query(request)
             # What was logged while the clock was ahead must not count as current.
-            until_s = self._clock.now_ns() // SECOND + FINE_STEP_S
-            return self._history.query(replace(request, until_s=until_s))
+            now_s = self._clock.now_ns() // SECOND
+            figures = self._history.query(replace(request, until_s=now_s + FINE_STEP_S))
+            # The log has a digest in place of an unusual name, and so does the table.
+            names = {
+                backend_name("route", request.namespace, name): name for name in request.services
+            }
+            stuck = {
+                names[route]: rows
+                for key, rows in self._stuck.items()
+                if (route := backend_name("route", *key)) in names
+            }
+            return replace(figures, stuck=stuck if now_s - self._stuck_noted_s <= STUCK_S else {})
 
         return await self._query(self._figures_queue, read)
 

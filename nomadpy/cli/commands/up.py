@@ -298,7 +298,15 @@ def deploy(
             )
             advice = f"To read its logs, run: {logs}"
         label = f" release {deployer.number}" if deployer.number else ""
-        call.client.warn(f'\nStack "{stack.name}" did not deploy{label}. {advice}')
+        outcome = f"did not deploy{label}"
+        if (
+            (release := deployer.release)
+            and release.failure
+            and not release.reverts
+            and any(step.changed and step.state != "waiting" for step in release.services)
+        ):
+            outcome += " successfully, and it was not reverted"
+        call.client.warn(f'\nStack "{stack.name}" {outcome}. {advice}')
         return status
     on_success(deployer.number)
     is_watched = deployer.release is not None and deployer.release.phase == "watch"

@@ -10,6 +10,7 @@ from nomadpy.importers.jobs.csi_volumes import ATTACHMENT, MAX_MEMBERS
 from nomadpy.importers.jobs.groups import rule_block
 from nomadpy.importers.jobs.hcl_text import Block
 from nomadpy.importers.model import Group, Rule, Workload
+from nomadpy.models.jobs.neighbors import OPERATORS
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy
 
 # The image's user is unknown, so the volume must be world-writable.
@@ -123,7 +124,11 @@ def _needed(workload: Workload, group: Group) -> Iterator[VolumeSet]:
     shared = frozenset(mount.source for mount in mounts if mount.kind == "volume")
     policies = frozenset((mount.source, mount.replication) for mount in mounts if mount.replication)
     per_instance = {mount.source for mount in mounts if mount.kind == "member"}
-    rules = {rule for rule in group.rules if not rule.weight and "distinct" not in rule.operator}
+    rules = {
+        rule
+        for rule in group.rules
+        if not rule.weight and "distinct" not in rule.operator and rule.operator not in OPERATORS
+    }
     drivers = {"docker" if container.image else "exec" for container in group.containers}
     rules |= {Rule(f"attr.driver.{driver}", "is_set") for driver in drivers}
     members = (group.scaling.most if group.scaling else group.count) if per_instance else 1

@@ -1,7 +1,7 @@
-"""Import pod placement: selectors, affinities, and topology spread. Node labels map to node metadata."""
+"""Import pod placement: selectors, node affinities, and topology spread. Node labels map to node metadata."""
 
 from nomadpy.importers.kubernetes.objects import selects
-from nomadpy.importers.model import DISTINCT_HOSTS, Group, Rule, one_of
+from nomadpy.importers.model import Group, Rule, one_of
 from nomadpy.importers.source import Field
 
 ATTRIBUTES = {
@@ -18,27 +18,17 @@ _OPERATORS = {
     "Gt": ">",
     "Lt": "<",
 }
-_REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
-_PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
 def add_placement(spec: Field, group: Group, labels: dict[str, str]) -> None:
     """Add the pod's placement rules to its group. labels: the pod's labels."""
     for key, value in spec["nodeSelector"].mapping().items():
-        group.rules.append(Rule(_attribute(key), "=" if value else "is_set", value))
+        group.rules.append(Rule(node_attribute(key), "=" if value else "is_set", value))
     if name := spec["nodeName"].text():
         group.rules.append(Rule("node.unique.name", "=", name))
     _node_affinity(spec["affinity"]["nodeAffinity"], group)
-    anti_affinity = spec["affinity"]["podAntiAffinity"]
-    for term in anti_affinity[_REQUIRED]:
-        if key := _topology(term, labels):
-            by_host = key == "node.unique.name"
-            group.rules.append(DISTINCT_HOSTS if by_host else Rule(key, "distinct_property", "1"))
-    for entry in anti_affinity[_PREFERRED]:
-        entry.ignore("weight")
-        _add_spread(entry["podAffinityTerm"], group, labels)
-    for entry in spec["affinity"]["podAffinity"][_PREFERRED]:
-        entry.approximate("jobs are placed without regard to each other")
     for entry in spec["topologySpreadConstraints"]:
         entry.accept(maxSkew="1", whenUnsatisfiable="ScheduleAnyway")
         if _add_spread(entry, group, labels) and not all(
@@ -52,32 +42,25 @@ def add_placement(spec: Field, group: Group, labels: dict[str, str]) -> None:
 def _add_spread(term: Field, group: Group, labels: dict[str, str]) -> bool:
     """Return whether the term is about the pod's own instances."""
     if not selects(term["labelSelector"], labels):
-        term.approximate("jobs are placed without regard to each other")
+        term.approximate("a job is spread without regard to other jobs")
         return False
-    group.spreads.append(_topology(term, labels))
+    term["matchLabelKeys"].approximate("the rule applies to all instances of this job")
+    group.spreads.append(node_attribute(term["topologyKey"].required()))
     return True
 
 
-def _attribute(label: str) -> str:
+def node_attribute(label: str) -> str:
+    """Return the attribute that corresponds to a node label."""
     return ATTRIBUTES.get(label.removeprefix("beta."), f"meta.{label}")
 
 
-def _topology(term: Field, labels: dict[str, str]) -> str:
-    if selects(term["labelSelector"], labels):
-        for key in ("namespaces", "namespaceSelector", "matchLabelKeys", "mismatchLabelKeys"):
-            term[key].approximate("the rule applies to all instances of this job, and to no others")
-        return _attribute(term["topologyKey"].required())
-    term.skip("anti-affinity is supported only between instances of the same job")
-    return ""
-
-
 def _node_affinity(affinity: Field, group: Group) -> None:
-    for at, term in enumerate(affinity[_REQUIRED]["nodeSelectorTerms"]):
+    for at, term in enumerate(affinity[REQUIRED]["nodeSelectorTerms"]):
         if at:
             term.skip("constraints cannot be combined with OR, so only the first term is used")
         else:
             group.rules += _rules(term)
-    for entry in affinity[_PREFERRED]:
+    for entry in affinity[PREFERRED]:
         rules = _rules(entry["preference"])
         if all(rule.value for rule in rules):
             weight = entry["weight"].integer(50, least=1, most=100)
@@ -89,7 +72,10 @@ def _node_affinity(affinity: Field, group: Group) -> None:
 def _rules(term: Field) -> list[Rule]:
     rules = []
     for expression in term["matchExpressions"]:
-        attribute, values = _attribute(expression["key"].required()), expression["values"].texts()
+        attribute, values = (
+            node_attribute(expression["key"].required()),
+            expression["values"].texts(),
+        )
         operator = expression["operator"].choice(_OPERATORS, "=")
         if operator == "=":
             rules.append(one_of(attribute, values))

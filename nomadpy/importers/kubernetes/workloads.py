@@ -15,6 +15,7 @@ from nomadpy.importers.kubernetes.helm_hooks import due_workloads, order_hooks
 from nomadpy.importers.kubernetes.http_routes import add_http_route
 from nomadpy.importers.kubernetes.identity import add_identity
 from nomadpy.importers.kubernetes.ingress import add_ingress
+from nomadpy.importers.kubernetes.neighbors import add_neighbors
 from nomadpy.importers.kubernetes.network import join_network
 from nomadpy.importers.kubernetes.network_policies import add_network_policies
 from nomadpy.importers.kubernetes.objects import Objects, helm_hooks, name_of, share
@@ -41,7 +42,6 @@ REASONS = {
     "sysctls": "kernel parameters keep their defaults",
     "runAsGroup": "it applies only together with runAsUser",
     "mountPropagation": "later mounts on the host or in the container are not propagated",
-    "podAffinity": "put tasks that must run together in the same group",
     "clusterIP clusterIPs loadBalancerIP": "services have names and ports but no dedicated IP addresses",
     "startingDeadlineSeconds": "a missed launch runs once",
 }
@@ -91,6 +91,7 @@ def read(inputs: Inputs) -> list[Workload]:
                 manifest,
                 [pair for pair in workloads if pair[1].namespace == objects.namespace(manifest)],
             )
+    add_neighbors(workloads)
     _add_routes(objects, workloads)
     publish_ports(workloads)
     add_service_links(workloads)

@@ -17,7 +17,12 @@ from nomadpy.jobspec.validation.group import group_errors, group_warnings
 from nomadpy.jobspec.validation.hazards import hazard_warnings
 from nomadpy.jobspec.validation.ineffective import ineffective_settings
 from nomadpy.jobspec.validation.network_policy import network_policy_errors
-from nomadpy.jobspec.validation.placement import affinity_errors, constraint_errors, spread_errors
+from nomadpy.jobspec.validation.placement import (
+    affinity_errors,
+    constraint_errors,
+    neighbor_errors,
+    spread_errors,
+)
 from nomadpy.jobspec.validation.proxy import proxied_job_errors
 from nomadpy.jobspec.workers import worker_errors
 from nomadpy.models.jobs.job import Job, ParameterizedJobConfig, PeriodicConfig, TaskGroup
@@ -133,7 +138,7 @@ def _identity(job: Job) -> list[str]:
 
 
 def _placement(job: Job) -> list[str]:
-    problems: list[str] = []
+    problems = neighbor_errors(job)
     if not job.task_groups:
         problems.append("Missing job task groups")
     for number, constraint in enumerate(job.constraints or [], 1):

@@ -2,7 +2,11 @@
 
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation import patterns
+from nomadpy.models.jobs import neighbors
 from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread
+from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.resources import RequestedDevice
+from nomadpy.models.jobs.task import Task
 from nomadpy.runtime.regexp import pattern_error
 
 COMPARISONS = frozenset(("=", "==", "is", "!=", "not", "<", "<=", ">", ">="))
@@ -22,6 +26,9 @@ def constraint_errors(constraint: Constraint) -> list[str]:
             problems.append(f"Failed to convert RTarget {go_quote(right)} to bool")
     elif operand == "distinct_property":
         problems += _distinct_count(right)
+    elif operand in neighbors.OPERATORS:
+        needs_left = False
+        problems += _named_jobs(constraint)
     elif operand in ("is_set", "is_not_set"):
         if right:
             problems.append(f"Operator {go_quote(operand)} does not support an RTarget")
@@ -37,9 +44,12 @@ def affinity_errors(affinity: Affinity) -> list[str]:
     if not affinity.operand:
         return ["Missing affinity operand"]
     unknown = f"Unknown affinity operator {go_quote(affinity.operand)}"
-    problems = _matching(affinity.operand, affinity.r_target, unknown)
-    if not affinity.l_target:
-        problems.append("No LTarget provided but is required")
+    if affinity.operand in neighbors.OPERATORS:
+        problems = _named_jobs(affinity)
+    else:
+        problems = _matching(affinity.operand, affinity.r_target, unknown)
+        if not affinity.l_target:
+            problems.append("No LTarget provided but is required")
     if affinity.weight == 0:
         problems.append("Affinity weight cannot be zero")
     elif affinity.weight is not None and not -100 <= affinity.weight <= 100:
@@ -90,6 +100,49 @@ def _matching(operand: str, right: str, unknown: str) -> list[str]:
             return [f"Operator {go_quote(operand)} requires an RTarget"]
     else:
         return [unknown]
+    return []
+
+
+def neighbor_errors(job: Job) -> list[str]:
+    """Return the errors of `with_job` and `without_job` rules that depend on where they appear."""
+    groups = job.task_groups or []
+    tasks = [task for group in groups for task in group.tasks or ()]
+    devices = [
+        device for task in tasks if task.resources for device in task.resources.devices or ()
+    ]
+    problems = [
+        f"Operator {go_quote(rule.operand)} is not allowed in a task; move it to the group"
+        for rule in _neighbor_rules([*tasks, *devices])
+    ]
+    for rule in _neighbor_rules([job, *groups]):
+        operand = go_quote(rule.operand)
+        if job.type in ("system", "sysbatch"):
+            problems.append(f"Operator {operand} is only for service and batch jobs")
+        elif job.id in neighbors.named_jobs(rule):
+            problems.append(
+                f"Operator {operand} must name another job; use distinct_hosts or spread within a job"
+            )
+    return problems
+
+
+def _neighbor_rules(
+    blocks: list[Job | TaskGroup] | list[Task | RequestedDevice],
+) -> list[Constraint | Affinity]:
+    rules: list[Constraint | Affinity] = []
+    for block in blocks:
+        rules += [*(block.constraints or ()), *(block.affinities or ())]
+    return [rule for rule in rules if rule.operand in neighbors.OPERATORS]
+
+
+def _named_jobs(rule: Constraint | Affinity) -> list[str]:
+    names = neighbors.named_jobs(rule)
+    operand = go_quote(rule.operand)
+    if not all(names) or len(names) > neighbors.MAX_NAMED_JOBS:
+        return [
+            f"Operator {operand} requires a value with 1 to {neighbors.MAX_NAMED_JOBS} job IDs, separated by commas"
+        ]
+    if rule.l_target and not rule.l_target.startswith("${"):
+        return [f"Operator {operand} takes a node attribute such as ${{node.datacenter}}, or none"]
     return []
 
 

@@ -9,13 +9,16 @@ from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskSta
 
 IMAGE = "its image"
 ARTIFACTS = "its artifacts"
+LOADING_IMAGE = "Loading image from the cluster"
 
 
 def fetched(event: TaskEvent) -> str:
     """Return what an event reports as downloading, or "" for other events."""
     if event.type == "Downloading Artifacts":
         return ARTIFACTS
-    if event.type == "Driver" and event.driver_message.startswith("Downloading image"):
+    if event.type == "Driver" and event.driver_message.startswith(
+        ("Downloading image", LOADING_IMAGE)
+    ):
         return IMAGE
     return ""
 

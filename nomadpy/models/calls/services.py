@@ -41,6 +41,8 @@ class IngressTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):
     latency_ms: float = 0.0
     canaries: tuple[CanaryTraffic, ...] = ()
     broken_per_s: float = 0.0
+    stuck: int = 0
+    """The requests that have waited unusually long for a response."""
 
 
 class ServiceTraffic(Call, frozen=True, kw_only=True, omit_defaults=True):

@@ -40,6 +40,7 @@ KINDS = {
     "memory-pressure": "namespace:read-job",
     "process-limit": "namespace:read-job",
     "disk-saturated": "namespace:read-job",
+    "cpu-throttled": "namespace:read-job",
     "disk-abandoned": "node:read",
     "file-not-saved": "namespace:read-job",
     "release-failed": "namespace:read-job",

@@ -1,5 +1,7 @@
 """Ingress requests and their figures: RPC messages and API responses."""
 
+from collections.abc import Iterable
+
 import msgspec
 
 from nomadpy.models.base import Wire
@@ -13,6 +15,8 @@ RESOLUTIONS = ((20 * 60, FINE_STEP_S), (2 * 3600, 60), (RETENTION_S, 600))
 """Up to each age in seconds, the length of the intervals that nodes keep."""
 MAX_LISTED = 1000
 MAX_PATH = 512
+STUCK_S = 10
+"""How long a request waits for its response before it counts as stuck."""
 CLIENT_CLOSED = 499
 """The status of a request whose client left before the response, as in nginx."""
 
@@ -48,6 +52,32 @@ class LoggedRequest(Wire, frozen=True, kw_only=True):
         return 500 <= self.status < 600
 
 
+class StuckRequests(Wire, frozen=True, kw_only=True):
+    """The requests for a group of paths that have been waiting for a response for 10 seconds or more."""
+
+    method: str
+    path: str
+    requests: int
+    longest_seconds: int
+
+
+def merge_stuck(rows: Iterable[StuckRequests]) -> list[StuckRequests]:
+    """Return one row for each method and path, with the most requests first."""
+    merged: dict[tuple[str, str], StuckRequests] = {}
+    for row in rows:
+        earlier = merged.get((row.method, row.path))
+        merged[row.method, row.path] = (
+            msgspec.structs.replace(
+                row,
+                requests=earlier.requests + row.requests,
+                longest_seconds=max(earlier.longest_seconds, row.longest_seconds),
+            )
+            if earlier
+            else row
+        )
+    return sorted(merged.values(), key=lambda row: (-row.requests, row.path, row.method))
+
+
 # -- RPC ------------------------------------------------------------------------------------------
 
 
@@ -68,6 +98,8 @@ class NodeFigures(Call, frozen=True, kw_only=True, omit_defaults=True):
     services: dict[str, Summary] = msgspec.field(default_factory=dict)
     history: dict[int, Counts] = msgspec.field(default_factory=dict)
     complete_since_s: int = 0
+    stuck: dict[str, list[StuckRequests]] = msgspec.field(default_factory=dict)
+    """By service, if the period includes the present."""
 
 
 class NodeSearchRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -179,12 +211,18 @@ class ClientRequests(Wire, frozen=True, kw_only=True):
 
 
 class ServiceRequests(Figures, frozen=True, kw_only=True):
-    """A routed service's requests. If Sampled is set, its paths, clients and latencies are estimates."""
+    """A routed service's requests. If Sampled is set, its paths, clients and latencies are estimates.
+
+    Stuck counts the requests that are still waiting, if the period includes the present.
+    """
 
     service: str
     jobs: list[str] = msgspec.field(default_factory=list)
     urls: list[str] = msgspec.field(default_factory=list, name="URLs")
     sampled: bool = False
+    stuck: int = 0
+    longest_stuck_seconds: int = 0
+    stuck_paths: list[StuckRequests] = msgspec.field(default_factory=list)
     failing_paths: list[PathRequests] = msgspec.field(default_factory=list)
     slowest_paths: list[PathRequests] = msgspec.field(default_factory=list)
     busiest_paths: list[PathRequests] = msgspec.field(default_factory=list)
@@ -192,12 +230,16 @@ class ServiceRequests(Figures, frozen=True, kw_only=True):
 
 
 class ReleaseMark(Wire, frozen=True, kw_only=True):
-    """A stack's release, or a version of a job that is in no stack. Time is in Unix nanoseconds."""
+    """A stack's release, or a version of a job that is in no stack. Times are in Unix nanoseconds.
+
+    UndoneTime is when a failed release was reverted or replaced, or 0.
+    """
 
     stack: str = ""
     job_id: str = ""
     number: int
     time: int
+    undone_time: int = 0
 
     @property
     def label(self) -> str:

@@ -118,6 +118,8 @@ class StackRelease(Wire, frozen=True, kw_only=True):
     modify_index: int = 0
     is_scaling: bool | msgspec.UnsetType = msgspec.UNSET
     verdict: Verdict | msgspec.UnsetType = msgspec.UNSET
+    doubt: str | msgspec.UnsetType = msgspec.UNSET
+    """What is extending its watch."""
 
     @property
     def has_result(self) -> bool:

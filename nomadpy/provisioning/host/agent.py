@@ -79,6 +79,7 @@ def inspect(_report: Report, script: str) -> dict[str, Any]:
         "has_systemd": Path("/run/systemd/system").is_dir(),
         "has_apt": packages.is_supported(),
         "missing_for_install": packages.missing_for_install(),
+        "missing_for_clock": packages.missing_for_clock(),
         "missing_for_client": packages.missing_for_client(),
         "versions": versions.installed(),
         "layers": layers.installed(),

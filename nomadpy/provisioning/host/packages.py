@@ -38,6 +38,14 @@ _CLIENT = {
     "rsync": ("rsync",),
 }
 """Each package, and the programs that make it unnecessary, wherever they came from."""
+_TIME_SERVICES = (
+    "/lib/systemd/systemd-timesyncd",
+    "chronyd",
+    "ntpd",
+    "openntpd",
+    "ntp-daemon",
+    "ptp4l",
+)
 _RUN_BY_AGENT = ("haproxy", "keepalived")
 _UNFINISHED = Path("/var/lib/nomadpy-packages.unfinished")
 """Lists the packages that are being installed. Their programs exist long before they are configured."""
@@ -81,6 +89,12 @@ def missing_for_client() -> list[str]:
     if "docker.io" in names and has_apparmor and not is_installed("apparmor_parser"):
         names.append("apparmor")
     return names + [name for name in _unfinished() if name not in (*names, CERTIFICATES)]
+
+
+def missing_for_clock() -> list[str]:
+    """Return the package of a time service, if the host has none. A container uses its host's clock."""
+    is_container = attempt("systemd-detect-virt", "--container").returncode == 0
+    return [] if is_container or any(map(is_installed, _TIME_SERVICES)) else ["systemd-timesyncd"]
 
 
 def plan(names: list[str], *, supported: bool) -> str:

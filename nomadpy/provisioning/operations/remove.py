@@ -234,7 +234,7 @@ class Remove(ClusterOperation[RemoveOptions]):
             ) from error
         report(f"Removed {host.agent.name}. Its data is still in {host.agent.data_dir}.")
         if plan.voters:
-            report_shared_contexts(self.client)
+            report_shared_contexts(self.client, has_lost_server=True)
 
     def _departure(self, host: HostFacts, roles: Sequence[Member]) -> RemovePlan:
         client, node_id = self.client, host.agent.node_id

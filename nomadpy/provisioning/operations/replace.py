@@ -190,7 +190,7 @@ class Replace(ClusterOperation[ReplaceOptions]):
                 f"Replaced {old.name} with {new.agent.name}. Update any DNS records that have the old address."
             )
             if old.server_id:
-                report_shared_contexts(self.client)
+                report_shared_contexts(self.client, has_lost_server=True)
         return new
 
     def _has_old_address(self, new: Host) -> bool:

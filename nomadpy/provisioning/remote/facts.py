@@ -37,6 +37,7 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     has_systemd: bool = True
     has_apt: bool = True
     missing_for_install: list[str] = []
+    missing_for_clock: list[str] = []
     missing_for_client: list[str] = []
     versions: dict[str, str] = {}
     is_unconfirmed: bool = False

@@ -110,9 +110,8 @@ def plan_setup(
         raise CliError(
             f"The removal of {host.destination} was interrupted. Finish it first: nomadpy cluster remove {host.destination}"
         )
-    missing = host.missing_for_install + (
-        host.missing_for_client if options.settings.runs_jobs else []
-    )
+    for_client = host.missing_for_client if options.settings.runs_jobs else []
+    missing = list(dict.fromkeys([*host.missing_for_install, *host.missing_for_clock, *for_client]))
     return HostSetup(
         host,
         missing if options.installs_packages else [],

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from nomadpy.models.jobs.job import Job, TaskGroup
+from nomadpy.models.jobs.neighbors import WITH_JOB, WITHOUT_JOB
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.explanation import NodeVerdict
 from nomadpy.models.statuses import REBOOTING
@@ -149,7 +150,12 @@ def suggest(facts: Facts) -> list[str]:
 
 
 def distinct_text(problem: str, node: str) -> str:
-    """Describe a node that the job's other allocations rule out."""
+    """Describe a node that other allocations rule out."""
+    operator, _, jobs = problem.partition(": ")
+    if operator == WITH_JOB:
+        return f'with_job: "{jobs}" has no allocation on or near {node}'
+    if operator == WITHOUT_JOB:
+        return f'without_job: "{jobs}" has an allocation on or near {node}'
     if problem == "distinct_hosts":
         return f"distinct_hosts: the job already has an allocation on {node}"
     return problem

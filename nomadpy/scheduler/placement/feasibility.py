@@ -21,9 +21,10 @@ from nomadpy.scheduler.capacity import devices
 from nomadpy.scheduler.capacity.devices import DeviceRequest
 from nomadpy.scheduler.capacity.readiness import ready_for_placements
 from nomadpy.scheduler.job_nodes import in_datacenters
-from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY, holds
+from nomadpy.scheduler.operators import ALLOCATION_OPERATORS, holds
 from nomadpy.scheduler.snapshot import Snapshot
 
+DEFAULT_WEIGHT = 50
 _PLAIN_TARGETS = {
     "node.datacenter": "datacenter",
     "node.class": "node_class",
@@ -99,9 +100,7 @@ def requirements(job: Job, group: TaskGroup, index: int = 0) -> Requirements:
     for task in tasks:
         gathered.extend(task.constraints or ())
     constraints = tuple(
-        constraint
-        for constraint in gathered
-        if constraint.operand not in (DISTINCT_HOSTS, DISTINCT_PROPERTY)
+        constraint for constraint in gathered if constraint.operand not in ALLOCATION_OPERATORS
     )
     return Requirements(
         constraints=constraints,
@@ -236,7 +235,7 @@ def resolve(target: str, node: Node) -> str | None:
 
 
 def _weight(affinity: Affinity) -> int:
-    return 50 if affinity.weight is None else affinity.weight
+    return DEFAULT_WEIGHT if affinity.weight is None else affinity.weight
 
 
 def _node_id(node: Node) -> str:

@@ -22,6 +22,7 @@ from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size
 from nomadpy.scheduler.placement.cluster import Cluster, NodeState
 from nomadpy.scheduler.placement.distinct import DistinctRules, SpreadScore
 from nomadpy.scheduler.placement.feasibility import nodes_under_pressure, requirements
+from nomadpy.scheduler.placement.neighbors import NeighborRules, on_nodes
 from nomadpy.scheduler.placement.node_partition import Lane
 from nomadpy.scheduler.placement.node_ranking import Wanted, node_ranking
 from nomadpy.scheduler.placement.outside_load import Appetite, appetite_of, weigh
@@ -82,6 +83,7 @@ class GroupPlacer:
         self._entropy = entropy
         self.ask = GroupAsk(group, oversubscribe=config.memory_oversubscription_enabled)
         self._distinct = DistinctRules(job, group)
+        self._neighbors = NeighborRules(cluster.snapshot, job, group)
         self._spread = SpreadScore(job, group)
         self._distincts, self._spreads = bool(self._distinct), bool(self._spread)
         self._claims = claims or GroupClaims(cluster.snapshot, job, group.name)
@@ -103,7 +105,7 @@ class GroupPlacer:
         self._weighs_load = has_load and not config.ignore_outside_load
         request = Wanted(
             requirements(job, group, index),
-            tuple(affinities),
+            tuple(on_nodes(cluster.snapshot, job, affinity) for affinity in affinities),
             config.scheduler_algorithm,
             self.ask,
             cluster.view.per_device() if config.scheduler_algorithm == GPU_AWARE else None,
@@ -118,7 +120,11 @@ class GroupPlacer:
             known = node_ranking(cluster.view, request)
         self._kept = kept_rooms() if known.order.keys else {}
         self._rules = bool(
-            self._distincts or self.volumes or self._reservations.by_node or self._kept
+            self._distincts
+            or self._neighbors
+            or self.volumes
+            or self._reservations.by_node
+            or self._kept
         )
         self._avoided: Mapping[str, str] = {}
         self.feasible = known.feasible
@@ -319,7 +325,7 @@ class GroupPlacer:
         return self._exhausted.places()
 
     def forbidden(self, state: NodeState) -> str:
-        """Return why the job's other allocations, volumes, or reservations keep the group off a node, or ""."""
+        """Return why other allocations, volumes, or reservations keep the group off a node, or ""."""
         return self._rule(state) if self._rules else ""
 
     def lacks(self, state: NodeState) -> tuple[Amount, bool]:
@@ -362,10 +368,11 @@ class GroupPlacer:
         return Choice(state, grant, metrics)
 
     def _rule(self, state: NodeState) -> str:
-        """Return why the job's other allocations, volumes, or reservations keep the group off a node, or ""."""
+        """Return why other allocations, volumes, or reservations keep the group off a node, or ""."""
         if state.node.id in self._avoided:
             return self._avoided[state.node.id]
         problem = self._distinct.problem(state.node, state.groups) if self._distincts else ""
+        problem = problem or self._neighbors.problem(state.node)
         if not problem and state.node.id in self._reservations.by_node:
             requested, owner = size_of(self.ask.amount(state.have)), owner_of(self._job)
             problem = self._reservations.problem(

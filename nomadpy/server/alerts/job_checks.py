@@ -31,6 +31,7 @@ _MEMORY_WAITS_S = {
     "out-of-memory": 0,
     "process-limit": 0,
     "disk-saturated": 0,
+    "cpu-throttled": 0,
     "file-not-saved": 0,
     "memory-pressure": 40,
 }

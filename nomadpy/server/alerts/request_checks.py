@@ -10,7 +10,7 @@ from nomadpy.models.calls.services import IngressTraffic
 from nomadpy.models.cluster.alerts import Alert, Severity
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.network.request_summary import SLOW_MS
-from nomadpy.models.network.requests import PathRequests, ServiceRequests
+from nomadpy.models.network.requests import PathRequests, ServiceRequests, StuckRequests
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.alerts.dependency_checks import host_causes
 from nomadpy.server.kernel.problems import (
@@ -29,6 +29,7 @@ from nomadpy.state.engine.table import values
 MIN_ERROR_RATIO = 0.05
 MIN_SLOW_RATIO = 0.05
 MIN_SLOW_REQUESTS = 3
+STUCK_ALERT_S = 20
 SUSPECT_LATENCY_MS = MIN_SLOW_RATIO * SLOW_MS
 """The lowest mean latency that a slow service can have."""
 _WAITS_S = {"ingress-errors": 60, "ingress-slow": 180}
@@ -83,12 +84,26 @@ def ingress_errors(facts: Facts) -> Results:
 
 
 def slow_requests(facts: Facts) -> Results:
-    """Report the services whose responses often take seconds to start."""
+    """Report the services whose requests are stuck, or whose responses often take seconds to start."""
     for namespace, figures in facts.requests.items():
         for service in figures.services:
+            condition = Condition("ingress-slow", f"service/{service.service}", namespace)
+            if (
+                service.stuck >= MIN_SLOW_REQUESTS
+                and service.longest_stuck_seconds >= STUCK_ALERT_S
+            ):
+                cause = (
+                    f"{service.stuck} requests to {_target(facts, condition, service)} are stuck, "
+                    f"and have had no response for up to {service.longest_stuck_seconds}s"
+                )
+                problem = _problem(
+                    facts, condition, "warning", cause, service.jobs, service.stuck_paths
+                )
+                # The requests have done the waiting.
+                yield problem._replace(wait_s=0)
+                continue
             if service.slow < max(MIN_SLOW_REQUESTS, MIN_SLOW_RATIO * service.requests):
                 continue
-            condition = Condition("ingress-slow", f"service/{service.service}", namespace)
             cause = (
                 f"{service.slow / service.requests:.0%} of requests to {_target(facts, condition, service)} "
                 f"take {SLOW_MS // 1000}s or more, and up to {service.max_ms / 1000:.0f}s"
@@ -144,7 +159,7 @@ def _problem(
     severity: Severity,
     cause: str,
     job_ids: Sequence[str],
-    worst_paths: Sequence[PathRequests],
+    worst_paths: Sequence[PathRequests | StuckRequests],
 ) -> Problem:
     namespace = condition.namespace
     if stack := _stack_of(facts, namespace, job_ids):
@@ -211,6 +226,7 @@ def _recent_release(
     latest_start_ns = facts.now_ns - _WAITS_S[condition.kind] * SECOND
     start_ns = restart_ns or (stored.start_time if stored else latest_start_ns)
     for mark in reversed(facts.releases_of(facts.state, condition.namespace, job_ids)):
-        if start_ns - _RECENT_RELEASE_NS <= mark.time <= start_ns:
+        was_undone = 0 < mark.undone_time <= start_ns
+        if start_ns - _RECENT_RELEASE_NS <= mark.time <= start_ns and not was_undone:
             return f". This began after {mark.label} ({timestamp(mark.time)})"
     return ""

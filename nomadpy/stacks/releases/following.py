@@ -128,6 +128,8 @@ class ReleaseFollower:
             self._client.report(
                 f"Watching the release for {seconds}s, or longer if anything is suspicious.", "step"
             )
+        elif release.phase == "watch" and release.doubt:
+            self._report_once(one_line(f"The watch continues, because {release.doubt}."))
         elif release.phase == "revert" and "revert" not in self._reported:
             self._reported.add("revert")
             self._client.report("Waiting for the revert to finish.", "step")

@@ -8,8 +8,10 @@ import aiohttp
 import pytest
 
 from nomadpy.agent.ingress import haproxy
-from nomadpy.models.network.request_summary import Summary
-from nomadpy.models.network.requests import NodeFiguresRequest, NodeSearchRequest
+from nomadpy.agent.ingress.meter import Meter
+from nomadpy.agent.ingress.requests.stuck import is_usual
+from nomadpy.models.network.request_summary import PathCounts, Summary
+from nomadpy.models.network.requests import NodeFiguresRequest, NodeSearchRequest, StuckRequests
 from tests.support.agent.ingress_world import HOST, ingress_node, instance_at, route
 from tests.support.waiting import until
 
@@ -210,3 +212,55 @@ async def test_an_open_websocket_does_not_count_as_latency(tmp_path):
     assert not summary.total.errors
     assert request.status == 101
     assert request.duration_ms - request.latency_ms >= 1900
+
+
+async def test_requests_count_as_stuck_only_while_they_wait_for_a_response(tmp_path, monkeypatch):
+    monkeypatch.setattr("nomadpy.agent.ingress.requests.stuck.STUCK_S", 2)
+    async with ingress_node(tmp_path) as node:
+        release = asyncio.Event()
+
+        async def serve(reader, writer):
+            head = await reader.readuntil(b"\r\n\r\n")
+            if b"/download" in head:
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n1")
+            await release.wait()
+            is_started = b"/download" in head
+            writer.write(b"2" if is_started else b"HTTP/1.1 204 No Content\r\n\r\n")
+            writer.close()
+
+        server = await asyncio.start_server(serve, "127.0.0.1", 0)
+        await node.serve(route("web", instance_at("one", server.sockets[0].getsockname()[1])))
+        log = node.controller.access_log
+        meter = Meter(node.haproxy.workers, log)
+
+        async def stuck():
+            counts = await meter.sample()
+            reply = await log.figures(None, NodeFiguresRequest(**SCOPE, since_s=0))
+            rows = {(row.method, row.path): row.requests for row in reply.stuck.get("web", ())}
+            assert sum(service.stuck for service in counts) == sum(rows.values())
+            return rows
+
+        async def has_all():
+            return await stuck() == {("GET", "/notes/:id"): 2, ("POST", "/pay"): 1}
+
+        async with server, asyncio.TaskGroup() as tasks:
+            tasks.create_task(node.get(f"{URL}/download"))
+            await asyncio.sleep(0.5)
+            for path in ("notes/1?secret=hunter2", "notes/2"):
+                tasks.create_task(node.get(f"{URL}/{path}"))
+            tasks.create_task(node.get(f"{URL}/pay", "-dx=1"))
+            await until(has_all)
+            release.set()
+        assert await stuck() == {}
+
+
+def test_a_long_poll_is_not_stuck_until_it_waits_far_longer_than_usual():
+    recent = Summary()
+    recent.paths["GET", HOST, "/poll"] = PathCounts()
+    recent.paths["GET", HOST, "/poll"].add(30_000, 5, failed=False, is_broken=False)
+    waits = [("/poll", 29), ("/poll", 90), ("/notes", 29)]
+    rows = [
+        StuckRequests(method="GET", path=path, requests=1, longest_seconds=seconds)
+        for path, seconds in waits
+    ]
+    assert [is_usual(row, recent) for row in rows] == [True, False, False]

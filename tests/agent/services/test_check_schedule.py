@@ -48,3 +48,41 @@ async def test_a_failing_check_gets_extra_runs_only_while_a_task_runs():
     waiting = await run_times(1, 60, "failure", may_respond=lambda: False)
     running = await run_times(1, 60, "failure")
     assert waiting.total() == 3 < running.total()
+
+
+@pytest.mark.parametrize(
+    ("is_elected", "load", "silent_s", "fails"),
+    [(True, 1000, 22, False), (True, 1000, 45, True), (True, 0, 22, True), (False, 1000, 22, True)],
+)
+async def test_an_overloaded_host_keeps_its_primary_through_short_timeouts(
+    monkeypatch, is_elected, load, silent_s, fails
+):
+    monkeypatch.setattr("os.getloadavg", lambda: (load, 0, 0))
+    loop = asyncio.get_running_loop()
+    clock, started_s, statuses = SimClock(loop), loop.time(), set()
+
+    async def respond(_probes, _spec):
+        await asyncio.sleep(60 if 10 < loop.time() - started_s < 10 + silent_s else 0)
+        return Outcome(status="success", output="")
+
+    monkeypatch.setattr("nomadpy.agent.services.probes.Probes._connect", respond)
+    checks = Checks(clock, SeededEntropy(1))
+    spec = CheckSpec(
+        **dict.fromkeys(("id", "service", "alloc", "task"), ""),
+        inside="namespace",
+        definition=ServiceCheck(type="tcp", interval=SECOND, timeout=5 * SECOND),
+        is_elected=is_elected,
+    )
+    check = Check(
+        spec,
+        Place(host_ip=""),
+        record=checks.first(spec),
+        began_s=clock.monotonic(),
+        script=lambda: None,
+        restart=print,
+        changed=lambda: statuses.add(check.record.status),
+    )
+    checks.start([check], spread=False)
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(checks.run(), 70)
+    assert statuses == ({"success", "failure"} if fails else {"success"})

@@ -91,7 +91,7 @@ differs:
   - securityContext: {windowsOptions: {hostProcess: true}}
   - container: {envFrom: [{configMapRef: {name: absent, optional: true}}, {secretRef: {name: absent, optional: true}}]}
   - affinity:
-      podAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1}]}
+      podAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{podAffinityTerm: {topologyKey: a}}]}
       podAntiAffinity:
         requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: zone

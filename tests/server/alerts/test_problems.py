@@ -556,7 +556,13 @@ def test_every_kind_has_a_scenario_here_or_in_the_drill():
     # tests/simulation/test_replicas.py and tests/server/storage/volume_operations/test_replica_rules.py raise these.
     copies = {"volume-failed-over", "volume-replica-behind", "volume-backup-inconsistent"}
     # tests/host/small_host.py raises these.
-    memory = {"out-of-memory", "memory-pressure", "process-limit", "disk-saturated"}
+    memory = {
+        "out-of-memory",
+        "memory-pressure",
+        "process-limit",
+        "disk-saturated",
+        "cpu-throttled",
+    }
     copies.add("disk-abandoned")  # tests/agent/volumes/test_abandoned_disks.py raises it.
     copies.add("file-not-saved")  # tests/e2e/test_written_files.py raises it.
     # tests/e2e/test_disk_copies.py raises these.

@@ -35,6 +35,7 @@ from nomadpy.agent.drivers.docker.image.auth import find_header, login_advice, n
 from nomadpy.agent.drivers.docker.image.pulls import Pulls
 from nomadpy.agent.drivers.docker.image.transfers import Transfers
 from nomadpy.agent.drivers.docker.policy import DockerPolicy, DockerTaskConfig
+from nomadpy.models.allocations.download_status import LOADING_IMAGE
 from nomadpy.models.images import PREFIX, LoadPlan, parse_reference
 from nomadpy.models.registries import is_rejection, parse_image
 from nomadpy.runtime import logs
@@ -47,6 +48,7 @@ log = logs.get(__name__)
 
 START_WITHIN_S = 60.0
 """How long an image is kept for a task that is about to start."""
+_SLOW_LOAD_S = 5.0
 LEDGER = "docker-images.json"
 _DELETED = re.compile(r"manifest unknown|not found")
 
@@ -232,10 +234,20 @@ class Images:
         scope = _scope(namespace, name)
         tag = f"{PREFIX}{reference.name}:{scope}"
         # Services that share a build have the same image under different names, and start together.
-        async with self._loading.setdefault(scope, asyncio.Lock()):
+        async with self._turn_to_load(scope, preparing):
             return await self._take_loaded(tag) or await self._load_from_cluster(
                 name, tag, config, preparing
             )
+
+    @contextlib.asynccontextmanager
+    async def _turn_to_load(self, scope: str, preparing: Preparing) -> AsyncIterator[None]:
+        """Let one task at a time look up and load an image. Each one that this keeps waiting gets an event."""
+        timer = asyncio.get_running_loop().call_later(_SLOW_LOAD_S, preparing.tell, LOADING_IMAGE)
+        try:
+            async with self._loading.setdefault(scope, asyncio.Lock()):
+                yield
+        finally:
+            timer.cancel()
 
     async def _pinned(
         self, name: str, namespace: str, config: DockerTaskConfig, preparing: Preparing
@@ -243,7 +255,7 @@ class Images:
         """Return the ID of a pinned image: the node's own, or else the cluster's copy, or else the registry's."""
         scope = _scope(namespace, name)
         tag = f"{PREFIX}{parse_image(name).repository.rpartition('/')[2]}:{scope}"
-        async with self._loading.setdefault(scope, asyncio.Lock()):
+        async with self._turn_to_load(scope, preparing):
             if image := await self._take_pulled(name, namespace) or await self._take_loaded(tag):
                 return image
             try:
@@ -294,7 +306,7 @@ class Images:
         assert self._pulled is not None
         is_upload = name.startswith(PREFIX)
         if is_upload:
-            preparing.tell("Loading image from the cluster")
+            preparing.tell(LOADING_IMAGE)
         limit = config.image_pull_timeout or self._policy.image_pull_timeout
 
         async def load() -> None:

@@ -302,10 +302,8 @@ def _install_packages(call: Call, machine: Machine) -> None:
     from nomadpy.provisioning.host import packages
     from nomadpy.provisioning.host.process import HostError
 
-    names, supported = (
-        packages.missing_for_client() if machine.client else [],
-        packages.is_supported(),
-    )
+    names = packages.missing_for_clock() + (packages.missing_for_client() if machine.client else [])
+    supported = packages.is_supported()
     say(packages.plan(names, supported=supported))
     if call.options.on("dry-run") or not (names and supported):
         return

@@ -5,11 +5,13 @@ from collections.abc import Iterator, Sequence
 
 from nomadpy.cli.core.output import duration, pairs, stamp, table
 from nomadpy.models.network.requests import (
+    STUCK_S,
     Figures,
     LoggedRequest,
     PathRequests,
     RequestFigures,
     ServiceRequests,
+    merge_stuck,
 )
 from nomadpy.models.usage import UsageHistory
 from nomadpy.runtime.printable import one_line, size
@@ -27,6 +29,17 @@ _MAX_RELEASES = 5
 
 def sections(figures: RequestFigures, stack: str = "") -> Iterator[tuple[str, str]]:
     """Yield the title and text of each section. A stack's services have their names from Compose."""
+    stuck = merge_stuck(row for service in figures.services for row in service.stuck_paths)
+    if stuck:
+        waiting = (
+            [
+                _shortened(f"{row.method} {row.path}", _PATH_WIDTH),
+                f"{row.requests:,}",
+                duration(row.longest_seconds * SECOND),
+            ]
+            for row in stuck[:MAX_PATHS]
+        )
+        yield "Stuck Requests", table("Path|Waiting|Longest", waiting)
     if not figures.total.requests:
         return
     if figures.history:
@@ -97,8 +110,10 @@ def summary(figures: RequestFigures) -> str:
     """Format the totals. The rate counts from the period's first request."""
     total = figures.total
     period = ("Period", f"{stamp(figures.since * SECOND)} to {stamp(figures.until * SECOND)}")
+    count = sum(service.stuck for service in figures.services)
+    stuck = [("Stuck", f"{count:,} with no response for {STUCK_S}s or more")] if count else []
     if not total.requests:
-        return pairs([period, ("Requests", "0")])
+        return pairs([period, ("Requests", "0"), *stuck])
     first_s = next((row.timestamp for row in figures.history if row.requests), figures.since)
     rate = _rate(total.requests / max(figures.until - first_s, 1))
     percentiles = {"p50": total.p50_ms, "p95": total.p95_ms, "p99": total.p99_ms}
@@ -109,6 +124,7 @@ def summary(figures: RequestFigures) -> str:
             ("Requests", f"{total.requests:,} ({rate})"),
             ("Errors", _count(total.errors, total)),
             *([("Broken", broken)] if total.broken else []),
+            *stuck,
             ("Latency", ", ".join(f"{name} {_latency(ms)}" for name, ms in percentiles.items())),
         ]
     )
@@ -147,12 +163,15 @@ def _path_table(paths: Sequence[PathRequests], *, with_hosts: bool, with_broken:
     width = _PATH_WIDTH - _BROKEN_WIDTH if with_broken else _PATH_WIDTH
     rows = []
     for path in paths:
-        name = one_line(f"{path.method} {path.host if with_hosts else ''}{path.path}")
-        if len(name) > width:
-            half = (width - len("...")) // 2
-            name = f"{name[:half]}...{name[-half:]}"
+        name = _shortened(f"{path.method} {path.host if with_hosts else ''}{path.path}", width)
         rows.append([name, *_cells(path, with_broken=with_broken)])
     return table(f"Path|{_headings(with_broken=with_broken)}", rows)
+
+
+def _shortened(text: str, width: int) -> str:
+    line = one_line(text)
+    half = (width - len("...")) // 2
+    return f"{line[:half]}...{line[-half:]}" if len(line) > width else line
 
 
 def _headings(*, with_broken: bool) -> str:

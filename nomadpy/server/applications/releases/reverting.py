@@ -185,7 +185,7 @@ def _targets(
             targets[job.id] = without_instances(earlier[job.id] or job)
         if step.is_migration and targets:
             notes.append(
-                f'The changes of "{job.id}" were not undone, so the schema stays as it is.'
+                f'Any changes that "{job.id}" made were not undone, so the schema stays as it is.'
             )
     return targets, notes
 

@@ -6,6 +6,7 @@ A release is rolled out, verified and then watched. A failure in any of those ph
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from nomadpy.feature_state.releases.stacks import stack_jobs
@@ -13,6 +14,7 @@ from nomadpy.jobspec.migrations import migrations_of, without_instances
 from nomadpy.jobspec.releases import copies_of, with_current_counts
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.stacks.history import DEPLOYED, FAILED, SUPERSEDED
+from nomadpy.models.stacks.observations import OBSERVATIONS_FORMAT
 from nomadpy.models.stacks.release import (
     ReleaseFailure,
     ServiceRollout,
@@ -155,6 +157,9 @@ def _with_findings(row: StoredRelease, observed: Observed) -> StoredRelease:
     if judgment.slowness:
         notes.append(f"It is slower than the previous release: {judgment.slowness}.")
     row = row.updated(notes=tuple(dict.fromkeys(notes)))
+    if row.release.phase == "watch" and observed.state.log_format() >= OBSERVATIONS_FORMAT:
+        # The first description stays, because the counts in it change with every observation.
+        row = row.updated(doubt=(row.release.doubt or judgment.doubt) if judgment.doubt else UNSET)
     failed = {job_id: trial for job_id, trial in row.trials.items() if trial.state == "failed"}
     trials = {**row.trials, **judgment.trials, **failed}
     return replace(row, trials=trials, slowness=judgment.slowness or "")

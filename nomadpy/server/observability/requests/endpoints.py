@@ -101,7 +101,14 @@ def _single_namespace(request: UsageRead) -> str:
 
 def _without_paths(figures: RequestFigures) -> RequestFigures:
     services = [
-        replace(service, failing_paths=[], slowest_paths=[], busiest_paths=[], failing_clients=[])
+        replace(
+            service,
+            stuck_paths=[],
+            failing_paths=[],
+            slowest_paths=[],
+            busiest_paths=[],
+            failing_clients=[],
+        )
         for service in figures.services
     ]
     return replace(figures, services=services, paths_hidden=True)

@@ -17,6 +17,8 @@ from nomadpy.models.network.requests import (
     PathRequests,
     RequestFigures,
     ServiceRequests,
+    StuckRequests,
+    merge_stuck,
     resolution_s,
 )
 from nomadpy.models.nodes.node import Node
@@ -66,12 +68,14 @@ async def request_figures(
     summaries = {service: Summary() for service in routes}
     history: dict[int, Counts] = collections.defaultdict(Counts)
     starts_s = [query.since_s]
+    stuck: dict[str, list[StuckRequests]] = {service: [] for service in routes}
 
     async def merge(node: Node, node_timeout_s: float) -> None:
         request = replace(query, node_id=node.id)
         reply = await router.call(methods.CLIENT_FIGURES, request, timeout_s=node_timeout_s)
         starts_s.append(reply.complete_since_s)
         for service, summary in summaries.items():
+            stuck[service] += reply.stuck.get(service, ())
             if service in reply.services:
                 summary.merge(reply.services[service])
                 summary.trim(_TOP_WHILE_MERGING)
@@ -89,7 +93,10 @@ async def request_figures(
         until=end_s,
         complete_since=max(starts_s),
         total=Figures(**_figures(total)),
-        services=[_service(name, routes[name], summary) for name, summary in summaries.items()],
+        services=[
+            _service(name, routes[name], summary, merge_stuck(stuck[name]))
+            for name, summary in summaries.items()
+        ],
         step_seconds=query.step_s,
         history=_intervals(history, query.since_s, end_s, query.step_s) if step_s else [],
         sampled=any(summary.sampled for summary in summaries.values()),
@@ -111,7 +118,9 @@ def _intervals(
     ]
 
 
-def _service(name: str, routes: list[Route], summary: Summary) -> ServiceRequests:
+def _service(
+    name: str, routes: list[Route], summary: Summary, stuck: list[StuckRequests]
+) -> ServiceRequests:
     def path_row(key: PathKey) -> PathRequests:
         method, host, path = key
         counts = summary.paths[key]
@@ -125,6 +134,9 @@ def _service(name: str, routes: list[Route], summary: Summary) -> ServiceRequest
         jobs=scope.jobs_of(routes),
         urls=scope.urls_of(routes),
         sampled=summary.sampled,
+        stuck=sum(row.requests for row in stuck),
+        longest_stuck_seconds=max((row.longest_seconds for row in stuck), default=0),
+        stuck_paths=stuck[:TOP_PATHS],
         failing_paths=list(map(path_row, summary.failing(TOP_PATHS))),
         slowest_paths=list(map(path_row, summary.slowest(TOP_PATHS))),
         busiest_paths=list(map(path_row, summary.busiest(TOP_PATHS))),

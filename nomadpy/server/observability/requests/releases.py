@@ -7,7 +7,7 @@ import msgspec
 from nomadpy.feature_state.releases.schema import STACKS
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.network.requests import ReleaseMark
-from nomadpy.models.stacks.history import ReleaseList
+from nomadpy.models.stacks.history import FAILED, Release, ReleaseList
 from nomadpy.models.stacks.variables import RECORD_ITEM, record_path
 from nomadpy.pki.keyring import Keyring
 from nomadpy.runtime import logs
@@ -47,6 +47,25 @@ def _stack_releases(
             log.debug("failed to read a stack's releases", namespace=namespace, stack=stack)
             return []
     return [
-        ReleaseMark(stack=stack, number=release.number, time=release.time_ns)
+        ReleaseMark(
+            stack=stack,
+            number=release.number,
+            time=release.time_ns,
+            undone_time=_next_change_ns(reads, namespace, release)
+            if release.status == FAILED
+            else 0,
+        )
         for release in record.releases
     ]
+
+
+def _next_change_ns(reads: Reads, namespace: str, release: Release) -> int:
+    """Return when one of a release's jobs first got a later version, or 0."""
+    times_ns = (
+        version.submit_time
+        for job_id, entry in release.jobs.items()
+        for version in reads.job_versions(namespace, job_id)
+        if version.job_modify_index > entry.job_modify_index
+        and version.submit_time > release.time_ns
+    )
+    return min(times_ns, default=0)

@@ -108,7 +108,7 @@ def verified(token: str, keys: Sequence[Key], algorithms: Sequence[str]) -> dict
         )
     for key in keys:
         try:
-            payload = jwt.PyJWS().decode(token, key.public, algorithms=allowed)
+            payload = jwt.PyJWS().decode(token, jwt.Key.load(key.public, algorithm))
         except (
             jwt.InvalidSignatureError,
             jwt.InvalidKeyError,

@@ -21,7 +21,7 @@ from nomadpy.models.nodes.volume_names import can_share_name, find_volume
 from nomadpy.models.nodes.volume_replica import RSYNC_ATTRIBUTE, ReplicationPolicy
 from nomadpy.runtime.errors import ConflictError, InvalidRequestError
 from nomadpy.scheduler.capacity.readiness import not_ready
-from nomadpy.scheduler.operators import DISTINCT_HOSTS, DISTINCT_PROPERTY
+from nomadpy.scheduler.operators import ALLOCATION_OPERATORS
 from nomadpy.scheduler.placement.feasibility import failed_constraint
 from nomadpy.state.engine.snapshot import Snapshot
 
@@ -54,7 +54,7 @@ def check(volume: HostVolume, *, registering: bool) -> None:
             f"capacity_max ({max_bytes}) must not be less than capacity_min ({min_bytes})"
         )
     for constraint in volume.constraints or ():
-        if constraint.operand in (DISTINCT_HOSTS, DISTINCT_PROPERTY):
+        if constraint.operand in ALLOCATION_OPERATORS:
             problems.append(
                 f"constraint {constraint.operand} is not allowed because a host volume is on a single "
                 "node; use node attribute constraints"

@@ -96,12 +96,15 @@ class Traffic:
         return [self.total(key, now_s=now_s) for key in keys]
 
     def slower_than(self, latency_ms: float, *, now_s: float) -> list[ServiceKey]:
-        """Return the services that have at least this mean ingress latency on some node."""
+        """Return the services that have at least this mean ingress latency, or stuck requests, on some node."""
         self._drop_old(now_s)
         return [
             key
             for key, nodes in self._by_service.items()
-            if any(report.ingress.latency_ms >= latency_ms for report in nodes.values())
+            if any(
+                report.ingress.latency_ms >= latency_ms or report.ingress.stuck
+                for report in nodes.values()
+            )
         ]
 
     def _drop_old(self, now_s: float) -> None:

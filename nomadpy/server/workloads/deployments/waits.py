@@ -10,8 +10,9 @@ import msgspec
 
 from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, AllocationMetric
-from nomadpy.models.allocations.download_status import IMAGE, fetch_of
+from nomadpy.models.allocations.download_status import fetch_of
 from nomadpy.models.allocations.sizes import has_pending_resize
+from nomadpy.models.allocations.start_status import has_pending_main_task, start_wait
 from nomadpy.models.allocations.terminal_status import server_terminal, stopping, terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.scheduling.deployment import Deployment, DeploymentState
@@ -192,11 +193,7 @@ def _describe_allocs(
     )
     fetching = [alloc for alloc in open_ if fetch_of(alloc)[0]]
     if fetching:
-        download = fetch_of(fetching[0])[1]
-        verb = "pulling" if download == IMAGE else "downloading"
-        return _alloc_phrase(
-            fetching, f"is {verb} {download}", f"are {verb} {download.replace('its', 'their', 1)}"
-        )
+        return wait_phrase(fetching)
     disconnected = [alloc for alloc in open_ if alloc.client_status == "unknown"]
     if disconnected:
         return _alloc_phrase(disconnected, "is on an unreachable node", "are on unreachable nodes")
@@ -234,13 +231,24 @@ def _describe_allocs(
         return (
             f"{phrase}{limit}; for the reason, run `nomadpy alloc status {resizing[0].id[:SHORT]}`"
         )
+    if preparing := [
+        alloc for alloc in running if task_group and has_pending_main_task(alloc, task_group)
+    ]:
+        return wait_phrase(preparing) + limit
     if running:
         return _alloc_phrase(running, f"is not healthy yet{limit}", f"are not healthy yet{limit}")
     before = snapshot.alloc(live[0].previous_allocation)
     if before is not None and stopping(before):
         return f"allocation {live[0].id[:SHORT]} will start after {before.id[:SHORT]} stops"
     deadline_text = f" and must be healthy by {clock_text(deadline)}" if deadline else ""
-    return _alloc_phrase(live, f"is starting{deadline_text}", f"are starting{deadline_text}")
+    return wait_phrase(live) + deadline_text
+
+
+def wait_phrase(allocs: Sequence[Allocation]) -> str:
+    """Describe what the first allocation is waiting for."""
+    wait = start_wait(allocs[0])
+    text = f"{wait.text} (since {clock_text(wait.since_ns)})"
+    return _alloc_phrase(allocs, f"is {text}", f"are {text.replace(' its ', ' their ', 1)}")
 
 
 def _alloc_phrase(allocs: Sequence[Allocation], singular: str, plural: str) -> str:

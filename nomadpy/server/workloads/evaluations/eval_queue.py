@@ -11,7 +11,10 @@ from collections.abc import Iterable
 from nomadpy.fsm.commands import EvalUpsert
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.sizes import is_shrinking
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.plugin import plugin_blocks, plugin_health
+from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.neighbors import constrained_jobs, name_in_rules
 from nomadpy.models.nodes.host_volume import READY
 from nomadpy.models.nodes.node import Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
@@ -115,6 +118,8 @@ class EvalQueue(Duty):
 
     def _row_changed(self, change: Change, index: int) -> None:
         before, after = change.before, change.after
+        if change.table == "jobs" and _may_lift_neighbor_rules(before, after):
+            self._wake_all(index)
         if change.table == "evals":
             if isinstance(after, Evaluation):
                 self._route_evaluation(after)
@@ -205,6 +210,13 @@ class EvalQueue(Duty):
         )
         if freed and before is not None:
             self.room_on(before.node_id, index)
+        if after is not None and after.job is not None:
+            has_come_or_gone = before is None or terminal(before) != terminal(after)
+            if has_come_or_gone and self._core.snapshot().jobs_constraining(
+                after.namespace, name_in_rules(after.job)
+            ):
+                # A rule can span nodes of any class, such as a whole datacenter.
+                self._wake_all(index)
 
     def room_on(self, node_id: str, index: int) -> None:
         """Wake the evaluations that may use what the entry at `index` has freed on a node."""
@@ -305,6 +317,13 @@ class EvalQueue(Duty):
                 for evaluation in self._core.snapshot().live(EVALS):
                     if evaluation.status == "pending" and not self.broker.knows(evaluation.id):
                         self._enqueue(evaluation)
+
+
+def _may_lift_neighbor_rules(before: Job | None, after: Job | None) -> bool:
+    """Whether a job whose constraints name other jobs was changed, stopped or deleted."""
+    if before is None or not constrained_jobs(before):
+        return False
+    return after is None or after.stop or after.job_modify_index != before.job_modify_index
 
 
 def _usable(node: Node) -> bool:

@@ -9,6 +9,7 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation, TaskEvent, TaskState
 from nomadpy.models.allocations.health_events import IMAGE_CHECK_FAILED, last_image_result
 from nomadpy.models.allocations.outcome import Cause, end_of, has_timed_out
+from nomadpy.models.allocations.start_status import has_pending_main_task
 from nomadpy.models.allocations.task_failure import (
     failed_resize,
     failing_check,
@@ -21,7 +22,9 @@ from nomadpy.models.jobs.service import UNVERIFIED, ServiceRegistration
 from nomadpy.models.network.service_tags import gated_ports
 from nomadpy.models.nodes.node import is_suspect
 from nomadpy.models.statuses import DEPLOYMENT_ACTIVE
+from nomadpy.runtime.units import SECOND
 from nomadpy.scheduler.reconcile.updates import same_version
+from nomadpy.server.workloads.deployments.waits import wait_phrase
 from nomadpy.server.workloads.health import service_roles
 from nomadpy.server.workloads.health.failing_dependencies import node_failures, unknown_state
 from nomadpy.state.engine.snapshot import Snapshot
@@ -48,6 +51,7 @@ class Condition(NamedTuple):
     cause: Cause | None = None
 
 
+_SLOW_START_NS = 10 * SECOND
 _WORKING = Condition("working", running=True)
 
 
@@ -109,9 +113,16 @@ class Inspector:
         problem = self._task_condition(alloc, group) or self._inherited_condition(alloc)
         if problem is not None:
             return problem
-        if status != "running" or _has_pending_main_task(alloc, group):
-            return Condition("starting")
+        if status != "running" or has_pending_main_task(alloc, group):
+            return Condition("starting", cause=self._slow_start(alloc))
         return self._check_condition(alloc, group)
+
+    def _slow_start(self, alloc: Allocation) -> Cause | None:
+        """Return what the allocation is waiting for, once it has been starting for a while."""
+        if self._now_ns < (slow_ns := alloc.create_time + _SLOW_START_NS):
+            self.recheck_ns = min(self.recheck_ns or slow_ns, slow_ns)
+            return None
+        return Cause(wait_phrase([alloc]), alloc.create_time, alloc.id)
 
     def _task_condition(self, alloc: Allocation, group: TaskGroup) -> Condition | None:
         recovering = None
@@ -268,15 +279,6 @@ def _was_told_to_exit(state: TaskState, failed_ns: int) -> bool:
 def _healthy_after(alloc: Allocation, time_ns: int) -> bool:
     verdict = alloc.deployment_status
     return bool(verdict and verdict.healthy and gotime.to_ns(verdict.timestamp) >= time_ns)
-
-
-def _has_pending_main_task(alloc: Allocation, group: TaskGroup) -> bool:
-    """A prestart task alone is enough to make an allocation's status `running`."""
-    states = alloc.task_states or {}
-    return any(
-        task.lifecycle is None and task.name in states and states[task.name].state == "pending"
-        for task in group.tasks or ()
-    )
 
 
 def _check_types(group: TaskGroup) -> list[str]:

@@ -21,6 +21,8 @@ from nomadpy.models import gotime
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
 from nomadpy.models.frameworks.framework import ZERO
+from nomadpy.models.jobs.job import find_group
+from nomadpy.models.jobs.neighbors import name_in_rules
 from nomadpy.models.nodes.node import NodeEvent
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.plan import AllocStop, Plan, PlanOutcome
@@ -32,6 +34,7 @@ from nomadpy.scheduler.capacity.fit import usage
 from nomadpy.scheduler.capacity.plan_fit import NodePlan, plan_by_node
 from nomadpy.scheduler.capacity.readiness import not_ready
 from nomadpy.scheduler.capacity.reservations import Reservations, owner_of, size_of
+from nomadpy.scheduler.placement.neighbors import NeighborRules
 from nomadpy.scheduler.placement.node_table import NodeTable
 from nomadpy.scheduler.placement.preemption import may_evict
 from nomadpy.scheduler.placement.volumes import PlanVolumes
@@ -168,7 +171,8 @@ class PlanApplier(Duty):
         nodes.
 
         A multi-part plan is applied alone. A plan that needs capacity freed by another in the
-        batch waits for the next entry, in case that one is rejected.
+        batch waits for the next entry, in case that one is rejected. So does one that depends on
+        where other jobs run, because the snapshot lacks the batch's placements.
         """
         metrics = self._core.metrics
         snapshot = self.catch_up()
@@ -183,8 +187,10 @@ class PlanApplier(Duty):
                     self._queue.popleft()
                     continue
                 changes += max(len(plan.placements), len(plan.stops))
+                has_neighbors = _has_neighbor_rules(snapshot, plan)
                 if batch and (
                     changes > CHANGES_IN_ONE_ENTRY
+                    or has_neighbors
                     or any(alloc.node_id in freed for alloc in plan.placements)
                 ):
                     break
@@ -198,7 +204,8 @@ class PlanApplier(Duty):
                 if rejected:
                     metrics.count("nomad.nomad.plan.node_rejected", len(rejected))
                     # A conflict between workers does not count against the node.
-                    if not (plan.tasks or self.gate.sharing or _is_outdated(snapshot, plan)):
+                    is_conflict = plan.tasks or self.gate.sharing or has_neighbors
+                    if not (is_conflict or _is_outdated(snapshot, plan)):
                         self._count_rejections(snapshot, rejected)
                 parts = [self._with_evaluations(snapshot, part) for part in split_plan(committed)]
                 batch.append((queued, parts, rejected))
@@ -371,6 +378,7 @@ def check_plan(
     plan = _without_needless_evictions(plan, table)
     volumes = PlanVolumes(snapshot, plan)
     reservations = Reservations(snapshot)
+    misplaced = _nodes_with_wrong_neighbors(snapshot, plan)
     rejected: list[str] = []
     # An allocation that is new to its node, as nearly all are, cannot have been evicted in the meantime.
     known = {
@@ -381,6 +389,7 @@ def check_plan(
         if not reason and (known or node_plan.stops):
             reason = _stale(snapshot, plan, table, node_id, node_plan)
         reason = reason or volumes.problem(node_id, table.allocs, node_plan)
+        reason = reason or misplaced.get(node_id, "")
         if not reason and node_id in reservations.by_node:
             reason = _reserved(reservations, table, node_id, node_plan)
         if not fits or reason:
@@ -466,6 +475,35 @@ def _stale(
         if stop.desired_status == "evict" and not _may_evict(snapshot, plan, table, stop):
             return "allocation can no longer be evicted"
     return ""
+
+
+def _has_neighbor_rules(snapshot: Snapshot, plan: Plan) -> bool:
+    """Whether a `with_job` or `without_job` constraint concerns the plan's placements."""
+    if plan.job is None or not plan.placements:
+        return False
+    job = snapshot.job(plan.job.namespace, plan.job.job_id)
+    return job is not None and bool(snapshot.jobs_constraining(job.namespace, name_in_rules(job)))
+
+
+def _nodes_with_wrong_neighbors(snapshot: Snapshot, plan: Plan) -> dict[str, str]:
+    """Return why new allocations may no longer go to their nodes, by node ID, now that other jobs have moved."""
+    if plan.job is None or not _has_neighbor_rules(snapshot, plan):
+        return {}
+    rules: dict[tuple[int, str], NeighborRules] = {}
+    problems: dict[str, str] = {}
+    for alloc in plan.placements:
+        # The replacement of an old instance during a canary deployment has an earlier version.
+        job = alloc.job or snapshot.job_version(alloc.namespace, alloc.job_id, plan.job.version)
+        group = find_group(job, alloc.task_group)
+        node = snapshot.node(alloc.node_id)
+        if job is None or group is None or node is None or snapshot.alloc(alloc.id):
+            continue
+        key = (job.version, group.name)
+        if key not in rules:
+            rules[key] = NeighborRules(snapshot, job, group)
+        if problem := rules[key].problem(node):
+            problems[node.id] = problem
+    return problems
 
 
 def _reserved(

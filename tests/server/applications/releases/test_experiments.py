@@ -62,6 +62,7 @@ async def test_a_lasting_outage_raises_an_alert_and_leaves_the_release_unproven(
         assert (controls(running), running.running()) == ([], {"web": [2]})
         [alert] = (a for a in values(world.state.rows(ALERTS)) if a.kind == "release-unproven")
         assert "probably outside" in repr(alert)
+        assert (running.app.release.phase, bool(running.app.release.doubt)) == ("watch", True)
         assert "stack rollback app" in repr(alert)
         release = await running.wait()
         assert (release.status, release.verdict) == ("deployed", "unknown")

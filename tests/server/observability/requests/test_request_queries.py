@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from nomadpy.agent.ingress.haproxy import Haproxy
 from nomadpy.agent.ingress.requests.access_log import AccessLog
 from nomadpy.api_client.views import view
+from nomadpy.cli.commands.ingress import traffic_report
 from nomadpy.models import calls
 from nomadpy.models.calls.services import IngressTraffic, ServiceTraffic
 from nomadpy.models.cluster.alerts import HostReport
@@ -17,6 +19,7 @@ from nomadpy.models.envelope import QueryOptions
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.resources import NetworkResource
 from nomadpy.models.network.ingress import HAPROXY_ATTRIBUTE
+from nomadpy.models.network.requests import RequestFigures
 from nomadpy.models.nodes.dependencies import ALLOCATIONS, FAILING, DependencyFailure, attribute_of
 from nomadpy.models.stacks.verdict import HealthWatch
 from nomadpy.models.usage import UsageRead
@@ -304,3 +307,26 @@ async def test_paths_need_read_logs_everywhere(tmp_path):
             await get(world, requests.LIST, tokens["list-jobs"])
         with pytest.raises(PermissionDeniedError):
             await get(world, requests.FIGURES, tokens["read-logs"], "other")
+
+
+async def test_stuck_requests_raise_an_alert_before_any_has_ended(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await world.register(SITE)
+        began_s = node.now_ns() // 10**9
+        entry = f"key={began_s}|route:default:web:0|POST|/orders/7 use=4 conn_cnt=4 conn_cur=4 gpc0=0 gpc1=0"
+        for _ in range(9):
+            await asyncio.sleep(5)
+            count = len(await node.log.note_stuck([entry])) * 4
+            traffic = ServiceTraffic(
+                namespace="default", service="web", ingress=IngressTraffic(stuck=count)
+            )
+            report = calls.TrafficReport(
+                node_id=node.node.id, secret_id=node.node.node.secret_id, services=[traffic]
+            )
+            await world.call(scaling.REPORT_TRAFFIC, report)
+        (alert,) = alerts(world, "ingress-slow")
+        assert alert.cause.startswith("4 requests to http")
+        assert alert.worst_path == "POST /orders/:id"
+        figures = msgspec.convert(await get(world, requests.FIGURES), RequestFigures)
+        assert "POST /orders/:id  4" in dict(traffic_report.sections(figures))["Stuck Requests"]

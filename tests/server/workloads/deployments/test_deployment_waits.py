@@ -31,15 +31,22 @@ async def test_each_rollout_step_has_a_description() -> None:
         first, second, third = sorted(node.wanted(), key=lambda a: (a.create_index, a.id))
         text = await wait_reason(world)
         assert text.startswith(
-            f"0 of 3 healthy; allocation {first.id[:8]} and 2 more are starting and must be"
+            f"0 of 3 healthy; allocation {first.id[:8]} and 2 more are starting on node"
         )
         await node.report(first, second, healthy=True)
-        await node.report(third, status="pending", tasks=pulling_state("Downloading image web:2"))
-        assert (
-            await wait_reason(world)
-            == f"2 of 3 healthy; allocation {third.id[:8]} is pulling its image"
+        for event in ("Downloading image web:2", "Loading image from the cluster"):
+            await node.report(third, status="pending", tasks=pulling_state(event))
+            assert (await wait_reason(world)).startswith(
+                f"2 of 3 healthy; allocation {third.id[:8]} is pulling its image (since "
+            )
+        setup = TaskEvent(type="Task Setup", display_message="Building Task Directory")
+        await node.report(
+            third, status="pending", tasks={"task": TaskState(state="pending", events=[setup])}
         )
-        await node.report(third, status="running")
+        assert 'is starting task "task": Building Task Directory (since ' in await wait_reason(
+            world
+        )
+        await node.report(third, status="running", tasks={"task": TaskState(state="running")})
         text = await wait_reason(world)
         assert text.startswith(
             f"2 of 3 healthy; allocation {third.id[:8]} is not healthy yet (deadline "

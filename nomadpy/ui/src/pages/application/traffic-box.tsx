@@ -6,11 +6,12 @@ import { Chart, type Marker } from "../../components/chart.tsx";
 import { MissingNodes } from "../../components/missing-nodes.tsx";
 import { Box, Facts, Segments } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
+import { Mark } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import { bytes, megahertz, percent } from "../../format.ts";
 import { applicationLink, currentQuery, setQuery } from "../../router.ts";
 import { serviceName } from "./services.tsx";
-import { brokenRatioOf, errorRatioOf, failingPaths, failingStatus, latency, type PathFigures, rate, ratesOf, releaseMarkers, slowestPaths, type Traffic } from "./traffic.ts";
+import { brokenRatioOf, errorRatioOf, failingPaths, failingStatus, latency, type PathFigures, rate, ratesOf, releaseMarkers, slowestPaths, stuckCount, stuckPaths, type StuckRequests, type Traffic } from "./traffic.ts";
 
 const PERIODS = ["15m", "1h", "24h"].map((period) => [period, period] as const);
 const period = () => currentQuery.value.get("since") ?? "15m";
@@ -43,11 +44,12 @@ export function TrafficBox(props: Props) {
 function RequestFigures({ traffic, requestsLink }: { traffic: Traffic; requestsLink: string }) {
   const { Total: total, History: history } = traffic;
   const missing = <MissingNodes nodes={traffic.Unreachable} />;
-  if (!total.Requests) return <>{missing}<p class="quiet">The ingress logged no requests in this period.</p></>;
+  if (!total.Requests) return <>{missing}<Stuck traffic={traffic} /><p class="quiet">The ingress logged no requests in this period.</p></>;
   const shared = { times: history.map((row) => row.Timestamp), markers: releaseMarkers(traffic) };
   return (
     <>
       {missing}
+      <Stuck traffic={traffic} />
       <Facts
         facts={[
           ["Requests", `${total.Requests.toLocaleString("en")} (${rate(ratesOf(traffic).requestsPerS)})`],
@@ -76,6 +78,32 @@ function RequestFigures({ traffic, requestsLink }: { traffic: Traffic; requestsL
         <Chart {...shared} title="Latency (p95)" values={history.map((row) => row.P95MS)} show={latency} />
       </div>
     </>
+  );
+}
+
+function Stuck({ traffic }: { traffic: Traffic }) {
+  const count = stuckCount(traffic);
+  if (!count) return null;
+  const paths = stuckPaths(traffic);
+  return (
+    <div>
+      <p class="notice" role="status">
+        <Mark tone="warning" />
+        {count === 1 ? "1 request has" : `${count.toLocaleString("en")} requests have`} had no response for 10 seconds or more.
+      </p>
+      {paths.length > 0 && (
+        <Table<StuckRequests>
+          what="path"
+          rows={paths}
+          rowKey={(path) => String(paths.indexOf(path))}
+          columns={[
+            { title: "Stuck requests", cell: (path) => <span class="wrap">{path.Method} {path.Path}</span> },
+            { title: "Waiting", cell: (path) => path.Requests.toLocaleString("en"), right: true },
+            { title: "Longest", cell: (path) => `${path.LongestSeconds} s`, right: true },
+          ]}
+        />
+      )}
+    </div>
   );
 }
 

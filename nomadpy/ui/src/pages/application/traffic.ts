@@ -11,7 +11,7 @@ const MAX_PATHS = 5;
 export interface Figures {
   Requests: number;
   Errors: number;
-  /** The 4xx responses of pages that used to work. Older servers omit it. */
+  /** The 4xx responses of pages that used to work. */
   Broken?: number;
   Slow: number;
   P50MS: number;
@@ -25,6 +25,14 @@ export interface PathFigures extends Figures {
   Path: string;
 }
 
+/** The requests for a path that have had no response for 10 seconds or more. */
+export interface StuckRequests {
+  Method: string;
+  Path: string;
+  Requests: number;
+  LongestSeconds: number;
+}
+
 /** The response of /v1/ingress/traffic. */
 export interface Traffic {
   Since: number;
@@ -32,7 +40,7 @@ export interface Traffic {
   CompleteSince: number;
   Total: Figures;
   History: (Figures & { Timestamp: number; Seconds: number })[];
-  Services: { Service: string; FailingPaths: PathFigures[]; SlowestPaths: PathFigures[] }[];
+  Services: { Service: string; Stuck: number; StuckPaths: StuckRequests[]; FailingPaths: PathFigures[]; SlowestPaths: PathFigures[] }[];
   Releases: { Number: number; Time: number }[];
   Sampled: boolean;
   PathsHidden: boolean;
@@ -78,6 +86,11 @@ export const failingPaths = (traffic: Traffic) =>
 
 export const slowestPaths = (traffic: Traffic) =>
   traffic.Services.flatMap((service) => service.SlowestPaths).sort((a, b) => b.Slow - a.Slow || b.P95MS - a.P95MS).slice(0, MAX_PATHS);
+
+export const stuckCount = (traffic: Traffic) => traffic.Services.reduce((sum, service) => sum + service.Stuck, 0);
+
+export const stuckPaths = (traffic: Traffic) =>
+  traffic.Services.flatMap((service) => service.StuckPaths).sort((a, b) => b.Requests - a.Requests).slice(0, MAX_PATHS);
 
 export const releaseMarkers = (traffic: Traffic) => traffic.Releases.map((release) => ({ time: release.Time / 1e9, label: `release ${release.Number}` }));
 
