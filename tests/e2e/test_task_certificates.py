@@ -398,9 +398,7 @@ def test_the_token_of_a_task_verifies_against_the_published_keys(cluster: RealCl
         assert (claims["nomad_job_id"], claims["nomad_task"]) == ("payer", "main")
         assert claims["exp"] - claims["iat"] == 3600
         with pytest.raises(jwt.InvalidAudienceError):
-            jwt.decode(
-                in_env, keys[header["kid"]], algorithms=[header["alg"]], audience="other"
-            )
+            jwt.decode(in_env, keys[header["kid"]], algorithms=[header["alg"]], audience="other")
     cluster.stop_job("payer")
 
 

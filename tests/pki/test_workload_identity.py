@@ -148,7 +148,9 @@ def test_forged_tokens_are_rejected(key: RootKey) -> None:
         f"{header}.{payload[:-2]}AA.{signature}",
         other_key.sign(claims_of(token)),
         jwt.encode(claims_of(token), "", algorithm="none", headers={"kid": key.key_id}),
-        jwt.encode(claims_of(token), jwt.Key.load(public["n"], "HS256"), headers={"kid": key.key_id}),
+        jwt.encode(
+            claims_of(token), jwt.Key.load(public["n"], "HS256"), headers={"kid": key.key_id}
+        ),
         SigningKey.create("unknown").sign(claims_of(token)),
         signed(key, audience=["elsewhere"])[0],
     ):

@@ -23,7 +23,10 @@ class Server:
             raise UnreachableError("down")
         assert (request.node_id, request.secret_id) == ("n1", "s1")
         self.request_times.append(asyncio.get_running_loop().time())
-        token = jwt.encode({"nomad_node_id": "n1", "jti": str(len(self.request_times))}, jwt.Key.load("k" * 32, "HS256"))
+        token = jwt.encode(
+            {"nomad_node_id": "n1", "jti": str(len(self.request_times))},
+            jwt.Key.load("k" * 32, "HS256"),
+        )
         return NodeIdentityReply(jwt=token, expires_ns=LoopClock().now_ns() + 100 * SECOND)
 
 
