@@ -12,12 +12,14 @@ from pathlib import Path
 import msgspec
 
 from nomadpy.agent.devices.base import DeviceError, Reservation
+from nomadpy.agent.drivers.base import TaskDevice
 from nomadpy.models import gotime
 from nomadpy.models.jobs.resources import AllocatedDeviceResource, Attribute
 from nomadpy.models.nodes.node import NodeDevice, NodeDeviceLocality, NodeDeviceResource
 from nomadpy.models.nodes.stats import DeviceGroupStats, DeviceStats, StatObject, StatValue
 from nomadpy.runtime import logs, programs
 from nomadpy.runtime.clock import Clock
+from nomadpy.runtime.files import presence
 
 log = logs.get(__name__)
 
@@ -29,6 +31,7 @@ _MAX_STDERR = 500
 _PCI_VENDOR = "0x10de"
 _DISPLAY_CLASS = "0x03"
 _UNKNOWN_MODEL = "unknown"
+_SHARED_NODES = ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools"]
 _FACTS = (
     "pci.bus_id uuid name driver_version memory.total power.limit clocks.max.sm clocks.max.mem pcie.link.gen.max "
     "pcie.link.width.max display_mode persistence_mode"
@@ -57,6 +60,8 @@ class _Gpu(msgspec.Struct, frozen=True):
     bus: str
     uuid: str
     model: str
+    minor: str
+    """The number in the name of its device node."""
 
 
 class NvidiaPlugin:
@@ -71,15 +76,18 @@ class NvidiaPlugin:
         *,
         proc: Path = Path("/proc"),
         sys: Path = Path("/sys"),
+        dev: Path = Path("/dev"),
         smi: str | None = None,
     ) -> None:
-        """proc, sys: overridden in tests. smi: the path of nvidia-smi; None searches PATH."""
+        """proc, sys, dev: overridden in tests. smi: the path of nvidia-smi; None searches PATH."""
         self._clock = clock
         self._settings = settings or NvidiaSettings()
         self._proc = proc
         self._sys = sys
+        self._dev = dev
         self._smi = smi
-        self._known: frozenset[str] = frozenset()
+        self._minors: dict[str, str] = {}
+        """By the ID of each GPU that tasks can use."""
         # The last nvidia-smi result, so that a GPU keeps its ID and attributes while the program is failing.
         self._rows: dict[str, Row] = {}
         self._warning = ""
@@ -93,7 +101,7 @@ class NvidiaPlugin:
         """See DevicePlugin. GPUs with the same model and attributes form one group."""
         gpus = await asyncio.to_thread(self._gpus)
         if not gpus:
-            self._known = frozenset()
+            self._minors = {}
             return []
         health_error = ""
         try:
@@ -102,12 +110,14 @@ class NvidiaPlugin:
         except DeviceError as error:
             rows, health_error = None, error.message
         groups: dict[tuple[str, tuple[tuple[str, str], ...]], NodeDeviceResource] = {}
+        minors = {}
         for gpu in gpus:
             row = self._rows.get(gpu.bus, {})
             unlisted = rows is not None and not row
             device = _device(gpu, row, health_error=_UNLISTED if unlisted else health_error)
             if device.id in self._settings.ignored_gpu_ids:
                 continue
+            minors[device.id] = gpu.minor
             model = row.get("name") or gpu.model or _UNKNOWN_MODEL
             attributes = _attributes(row)
             key = (model, tuple(sorted((k, repr(v)) for k, v in attributes.items())))
@@ -117,17 +127,26 @@ class NvidiaPlugin:
             groups[key] = msgspec.structs.replace(
                 group, instances=[*(group.instances or ()), device]
             )
-        resources = list(groups.values())
-        self._known = frozenset(i.id for group in resources for i in group.instances or ())
-        return resources
+        self._minors = minors
+        return list(groups.values())
 
     async def reserve(self, wanted: Sequence[AllocatedDeviceResource]) -> Reservation:
-        """Return the variable that tells NVIDIA's container runtime and CUDA which GPUs the task has."""
+        """Return the variable that tells NVIDIA's container runtime and CUDA which GPUs the task has, and their nodes.
+
+        Docker must know the nodes too. Otherwise, a change to the container's limits or a reload of systemd revokes the
+        access that NVIDIA's toolkit before version 1.18 granted.
+        """
         ids = [device for assigned in wanted for device in assigned.device_ids or ()]
         for device in ids:
-            if device not in self._known:
+            if device not in self._minors:
                 raise DeviceError(f"NVIDIA GPU {device!r} not found")
-        return Reservation(env={VISIBLE: ",".join(dict.fromkeys(ids))})
+        names = [f"nvidia{self._minors[device]}" for device in ids] + _SHARED_NODES
+        nodes = [
+            TaskDevice(host_path=str(self._dev / name), task_path=f"/dev/{name}", permissions="rw")
+            for name in dict.fromkeys(names)
+            if presence.exists(self._dev / name)
+        ]
+        return Reservation(env={VISIBLE: ",".join(dict.fromkeys(ids))}, devices=nodes)
 
     async def stats(self) -> list[DeviceGroupStats]:
         """Memory, utilization, temperature and power of each GPU; [] without nvidia-smi."""
@@ -179,7 +198,12 @@ class NvidiaPlugin:
             bus = bus_id(directory.name)
             uuid = facts.get("GPU UUID", "")
             # The driver shows question marks until something has used the GPU.
-            gpus[bus] = _Gpu(bus, "" if "?" in uuid else uuid, facts.get("Model", ""))
+            gpus[bus] = _Gpu(
+                bus,
+                "" if "?" in uuid else uuid,
+                facts.get("Model", ""),
+                facts.get("Device Minor", ""),
+            )
         return gpus
 
     async def _query_smi(self, columns: Sequence[str]) -> dict[str, Row] | None:

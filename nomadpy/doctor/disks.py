@@ -50,7 +50,7 @@ def check_disk(directory: str, *, used: int, free: int, max_percent: float) -> F
     """used, free: bytes. max_percent: the usage at which a client stops accepting work, 0 for never."""
     percent = 100 * used / max(used + free, 1)
     message = f"{directory} has {free / _GIB:.1f} GiB free ({percent:.0f}% used)"
-    fix = "Grow the file system, or free up space with `docker image prune` or `nomadpy system gc`, which also deletes stopped jobs and their history."
+    fix = "Find what uses the space with `du -xh / | sort -h | tail`, or grow the file system. For the cluster's own data, run `docker image prune` or `nomadpy system gc`, which also deletes stopped jobs and their history."
     if free < MIN_FREE_BYTES or 0 < max_percent <= percent:
         return Finding("disk", "fail", message, fix)
     if free < LOW_FREE_BYTES or percent >= 90:

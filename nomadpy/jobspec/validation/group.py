@@ -24,7 +24,8 @@ from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.runtime.units import SECOND
 
 MIN_RESTART_INTERVAL = 5 * SECOND
-MIN_RESCHEDULE_DELAY = 5 * SECOND
+MIN_RESCHEDULE_DELAY = SECOND
+_CALM_RESCHEDULE_DELAY = 5 * SECOND
 MIN_RESCHEDULE_INTERVAL = 15 * SECOND
 MIN_DISK_MB = 10
 DELAY_FUNCTIONS = ("constant", "exponential", "fibonacci")
@@ -75,6 +76,15 @@ def group_warnings(group: TaskGroup) -> list[str]:
                 f"Update canary count is greater than task group count ({update.canary} > {group.count})"
             )
     notes += availability_warnings(group)
+    policy = group.reschedule_policy
+    if (
+        policy
+        and policy.unlimited
+        and MIN_RESCHEDULE_DELAY <= policy.delay < _CALM_RESCHEDULE_DELAY
+    ):
+        notes.append(
+            "With unlimited attempts and a reschedule delay under 5s, a task that cannot start keeps the scheduler busy"
+        )
     lease_ns = group.disconnect.stop_on_client_after if group.disconnect else None
     if lease_ns and 0 < lease_ns / 1e9 < MIN_LEASE_S:
         notes.append(
@@ -124,6 +134,8 @@ def _shape(group: TaskGroup) -> list[str]:
         problems.append("Task group count can't be negative")
     if not group.tasks:
         problems.append("Missing tasks for task group")
+    elif all(task.lifecycle is not None for task in group.tasks):
+        problems.append("Task group must have a main task; remove the lifecycle block from one")
     if group.max_run_duration is not None and group.max_run_duration < 0:
         problems.append("max_run_duration cannot be negative")
     return problems

@@ -1,5 +1,7 @@
 """Validate constraints, affinities and spreads."""
 
+from collections.abc import Iterable
+
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation import patterns
 from nomadpy.models.jobs import neighbors
@@ -126,7 +128,7 @@ def neighbor_errors(job: Job) -> list[str]:
 
 
 def _neighbor_rules(
-    blocks: list[Job | TaskGroup] | list[Task | RequestedDevice],
+    blocks: Iterable[Job | TaskGroup | Task | RequestedDevice],
 ) -> list[Constraint | Affinity]:
     rules: list[Constraint | Affinity] = []
     for block in blocks:

@@ -16,7 +16,7 @@ from nomadpy.provisioning.remote.facts import HostFacts
 from nomadpy.provisioning.remote.hosts import Host
 from nomadpy.provisioning.remote.network_check import NetworkCheck
 from nomadpy.provisioning.remote.operation import ClusterOperation
-from nomadpy.provisioning.remote.outside import report_shared_contexts
+from nomadpy.provisioning.remote.outside import report_shared_contexts, serves_sites
 from nomadpy.provisioning.remote.servers import READY_S, tolerance_warning, wait_for_voters
 from nomadpy.provisioning.remote.settings import HostSettings
 from nomadpy.provisioning.remote.setup import (
@@ -177,6 +177,10 @@ class Add(ClusterOperation[AddOptions]):
     def apply(self, plan: AddPlan) -> list[Host]:
         """Join the hosts, and return them."""
         self._addition.apply(plan)
+        if self.options.settings.runs_jobs and serves_sites(self.client):
+            self.client.report(
+                "To send visitors to the new hosts too, add them to your DNS records."
+            )
         if self.options.settings.server:
             report_shared_contexts(self.client)
         return [self.hosts.of(setup.host) for setup in plan.setups]

@@ -219,6 +219,22 @@ async def test_a_reservation_sets_the_nvidia_runtime_variable(host: FakeGpus) ->
     assert (reservation.mounts, reservation.devices) == ([], [])
 
 
+async def test_a_reservation_has_only_its_own_device_nodes(host: FakeGpus, tmp_path) -> None:
+    host.card("0000:3b:00.0")
+    host.driver("0000:3b:00.0", "GPU-1")
+    with (host.proc / "driver/nvidia/gpus/0000:3b:00.0/information").open("a") as file:
+        file.write("\nDevice Minor: \t 3\n")
+    host.set_output(FACTS)
+    for name in ("nvidia0", "nvidia3", "nvidiactl"):
+        (tmp_path / name).touch()
+    plugin = NvidiaPlugin(
+        LoopClock(), proc=host.proc, sys=host.sys, dev=tmp_path, smi=str(host.smi)
+    )
+    await plugin.fingerprint()
+    reservation = await plugin.reserve([allocated_devices("GPU-1")])
+    assert [node.task_path for node in reservation.devices] == ["/dev/nvidia3", "/dev/nvidiactl"]
+
+
 async def test_stats_have_the_names_and_units_of_nomads_plugin(host: FakeGpus) -> None:
     host.card("0000:3b:00.0")
     host.driver("0000:3b:00.0", "GPU-1")
