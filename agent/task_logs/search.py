@@ -12,7 +12,8 @@ from nomadpy.agent.task_logs.cursor import Cursor, Piece, as_text, timestamp
 from nomadpy.agent.task_logs.eviction import Retained
 from nomadpy.agent.task_logs.sources import LogFiles, Source, Stream, streams_of
 from nomadpy.agent.task_logs.store import Live
-from nomadpy.models.calls.job_logs import LogBatch, NodeLogsRead
+from nomadpy.agent.task_logs.tail import tail_position
+from nomadpy.models.calls.job_logs import LogBatch, LogPosition, NodeLogsRead
 from nomadpy.runtime import regexp
 from nomadpy.runtime.clock import Clock
 
@@ -162,7 +163,7 @@ class Search:
             reader.cursor = Cursor(
                 self._files(stream.source),
                 stream.name,
-                position=self._request.resume.get(reader.key),
+                position=self._request.resume.get(reader.key) or self._tail_start(stream),
                 since_ns=self._request.since_ns,
                 follow=self._request.follow,
                 wanted=None if self._in_block is None else self._may_match,
@@ -181,6 +182,14 @@ class Search:
             self._at_end.append(reader)
         reader.pieces.extend(pieces or ())
         return pieces is not None
+
+    def _tail_start(self, stream: Stream) -> LogPosition | None:
+        if self._request.tail <= 0 or self._caught_up:
+            return None
+        try:
+            return tail_position(self._files(stream.source), stream.name, self._request.tail)
+        except OSError:  # The cursor reports the problem.
+            return None
 
     def _may_match(self, block: bytes) -> bool:
         assert self._in_block is not None

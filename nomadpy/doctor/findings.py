@@ -1,11 +1,13 @@
 """The result of a check."""
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 from nomadpy.runtime.printable import one_line
 
 Status = Literal["ok", "warn", "fail", "skip"]
+MAX_LISTED = 10
 
 
 class Finding(NamedTuple):
@@ -35,12 +37,22 @@ NO_BACKUPS = Finding(
 
 
 def describe(findings: Sequence[Finding]) -> str:
-    """Format one line per finding, with its fix below it."""
+    """Format one line per finding, with its fix below it. Only the first few of each check and status are listed."""
     width = max(len(finding.check) for finding in findings)
     lines = []
+    totals = Counter(finding[:2] for finding in findings)
+    seen: Counter[tuple[str, Status]] = Counter()
     for check, status, message, fix in findings:
+        seen[check, status] += 1
+        if seen[check, status] > MAX_LISTED:
+            continue
         label = status if status == "ok" else status.upper()
         lines.append(f"{label:4}  {check:{width}}  {one_line(message)}")
         if fix:
             lines.append(f"{'':{width + 8}}{one_line(fix)}")
+        if seen[check, status] == MAX_LISTED < totals[check, status]:
+            omitted = totals[check, status] - MAX_LISTED
+            lines.append(
+                f"{label:4}  {check:{width}}  And {omitted} more. To list them, add -json."
+            )
     return "\n".join(lines)

@@ -20,7 +20,7 @@ MAX_JOBS = 32
 _MAX_CANDIDATES = 3
 """A queue's first run may be one that can never fit, which must not cost the queue its turn."""
 
-_Turn = tuple[int, int, str]
+Turn = tuple[int, int, str]
 """The live allocations, the index at which the last finished one was placed, and the job's ID. The lowest goes first."""
 
 
@@ -50,8 +50,8 @@ def turns_ahead(evaluation: Evaluation, snapshot: Snapshot) -> list[list[Evaluat
         return []
     ahead: list[list[Evaluation]] = []
     if others:
-        own_turn = _turn(own[0] if own else evaluation, snapshot)
-        turns = [(_turn(queue[0], snapshot), queue) for queue in others]
+        own_turn = turn_of(own[0] if own else evaluation, snapshot)
+        turns = [(turn_of(queue[0], snapshot), queue) for queue in others]
         turns.sort(key=lambda pair: pair[0])
         ahead = [queue for turn, queue in turns if turn < own_turn]
     # A run that waits for its retry was submitted before the runs that have not started.
@@ -60,7 +60,7 @@ def turns_ahead(evaluation: Evaluation, snapshot: Snapshot) -> list[list[Evaluat
     return ahead
 
 
-def _turn(first: Evaluation, snapshot: Snapshot) -> _Turn:
+def turn_of(first: Evaluation, snapshot: Snapshot) -> Turn:
     """Return a job's turn, given its first waiting evaluation. Until an allocation has finished, the start of its wait counts instead."""
     job = snapshot.job(first.namespace, first.job_id)
     if job is None:

@@ -19,7 +19,7 @@ from nomadpy.config.interfaces import HostNetwork
 from nomadpy.config.load import load_text
 from nomadpy.daemon.diagnostics.alerts import HostChecks, _DiskUsers
 from nomadpy.doctor import cluster, connectivity, firewall, host, network, runtimes, settings
-from nomadpy.doctor.findings import Finding
+from nomadpy.doctor.findings import Finding, describe
 from nomadpy.models.cluster.alerts import HostCheckRequest
 from nomadpy.pki.certificate_authority import create_ca
 from nomadpy.pki.issuing import issue_certificate
@@ -293,3 +293,11 @@ def test_a_low_limit_on_open_files_is_reported(tmp_path, monkeypatch, state, lim
 def test_a_rule_for_new_connections_opens_wireguard_but_not_vxlan(rule, is_open):
     assert firewall._is_accepted(firewall.PortRange("udp", 4650, 4650), rule)
     assert firewall._is_accepted(firewall.PortRange("udp", 4651, 4651), rule) == is_open
+
+
+def test_many_similar_findings_are_counted_and_hide_no_failure():
+    findings = [Finding("alerts", "warn", f"host {number}", "Look.") for number in range(2000)]
+    text = describe([*findings, Finding("alerts", "fail", "the last", "Act.")])
+    assert len(text.splitlines()) < 30
+    assert "And 1990 more" in text
+    assert "the last" in text

@@ -7,7 +7,7 @@ import msgspec
 from aiohttp import web
 
 from nomadpy.api.context import Api, StreamRoute
-from nomadpy.api.request import go_bool, query_options
+from nomadpy.api.request import go_bool, go_int, query_options
 from nomadpy.api.routes.events import until_shutdown
 from nomadpy.models.calls.job_logs import JobLogsRead
 from nomadpy.rpc.methods import job_logs
@@ -21,7 +21,7 @@ _HEADERS = {
 
 
 async def read(api: Api, request: web.Request) -> web.StreamResponse:
-    """GET /v1/jobs/logs?job=&task=&alloc=&node=&grep=&since=&until=&follow=.
+    """GET /v1/jobs/logs?job=&task=&alloc=&node=&grep=&since=&until=&follow=&tail=.
 
     An error after the response has begun is sent as a last line, {"Error": "..."}.
     """
@@ -36,6 +36,7 @@ async def read(api: Api, request: web.Request) -> web.StreamResponse:
         since=query.get("since", ""),
         until=query.get("until", ""),
         follow=go_bool(query.get("follow", ""), "follow"),
+        tail=go_int(query.get("tail") or "0", "tail"),
     )
     async with api.caller.open(job_logs.READ, call) as stream:
         # A rejected request fails here, with its own status.

@@ -33,6 +33,7 @@ class JobLogsRead(Call, frozen=True, kw_only=True, omit_defaults=True):
     since: str = ""
     until: str = ""
     follow: bool = False
+    tail: int = 0
 
 
 class NodeLogsRead(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -52,6 +53,8 @@ class NodeLogsRead(Call, frozen=True, kw_only=True, omit_defaults=True):
     since_ns: int = 0
     until_ns: int = 0
     follow: bool = False
+    tail: int = 0
+    """If positive, a stream's existing output may start as late as this many lines before its end."""
     resume: dict[str, LogPosition] = {}
 
 

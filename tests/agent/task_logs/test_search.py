@@ -253,3 +253,20 @@ async def test_time_indexes_do_not_count_toward_the_ephemeral_disk(node):
     index = node.logs(source).parents[1] / ".nomadpy" / "log-times" / "main.stdout.0"
     index.write_bytes(os.urandom(1 << 20))
     assert await directories.used_bytes(source.alloc_id) <= before + 16_384
+
+
+@pytest.mark.parametrize("ending", [b"", b"unfinished"])
+@pytest.mark.parametrize("tail", [1, 5, 20_000, 50_000])
+def test_a_tail_skips_the_lines_before_it(node, tail, ending):
+    source = node.place()
+    node.write(source, numbered(range(30_000)) + ending, 1)
+    everything = node.messages()
+    assert len(everything) == 30_000 + bool(ending)
+    assert node.messages(tail=tail) == everything[-tail - bool(ending) :]
+
+
+def test_a_tail_spans_files_that_cut_a_line(node):
+    source = node.place()
+    node.write(source, b"one\ntwo\nthr", 1)
+    (node.logs(source) / "main.stdout.1").write_bytes(b"ee\nfour\n")
+    assert node.messages(tail=3) == ["two", "three", "four"]

@@ -59,7 +59,9 @@ _decode_line = msgspec.json.Decoder(_Line).decode
         text("until", "Show lines up to this time, in the same formats as -since.", "time"),
         text("grep", "Show lines that match this regular expression (RE2 syntax).", "pattern"),
         number(
-            "n", "Start with the job's last matching lines. Add -since to search less.", "lines"
+            "n",
+            "Start with the job's last matching lines. With -grep, add -since to search less.",
+            "lines",
         ),
         Flag("tail", "The same as -n 10, unless -n is set."),
         Flag("stderr", "Show only stderr."),
@@ -172,6 +174,8 @@ class _Reading:
         options = self._call.options
         query: dict[str, Any] = {name: options.text(name) or None for name in _FILTERS}
         query |= {"job": self._job_id, "task": self._task or None, "follow": self._follow or None}
+        if self._tail is not None:
+            query["tail"] = self._tail.maxlen or 1
         # Several readings can run in threads, and a client is not thread-safe.
         client = Client(self._call.client.settings, listener=self._call.client.listener)
         with client.stream("/v1/jobs/logs", query, doing="reading logs") as chunks:

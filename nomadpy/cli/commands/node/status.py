@@ -1,5 +1,6 @@
 """The `node status` command."""
 
+import collections
 from typing import Any
 
 from nomadpy.api_client.client import Client
@@ -86,11 +87,10 @@ def nodes_table(call: Call, rows: list[Row]) -> str:
     """Format the node list."""
     allocs: dict[str, int] = {}
     if call.options.on("allocs"):
-        for row in rows:
-            node_allocs = call.client.get(
-                f"/v1/node/{row['ID']}/allocations", doing="querying allocations"
-            )
-            allocs[row["ID"]] = sum(a["ClientStatus"] == "running" for a in node_allocs)
+        query = {"namespace": "*", "task_states": False, "filter": 'ClientStatus == "running"'}
+        running = call.client.get("/v1/allocations", query, doing="querying allocations")
+        counts = collections.Counter(alloc["NodeID"] for alloc in running)
+        allocs = {row["ID"]: counts[row["ID"]] for row in rows}
     systems = call.options.on("os")
     header = (
         f"ID|Node Pool|DC|Name|Class|{'OS|' if systems else ''}Drain|Eligibility|Status"

@@ -8,14 +8,18 @@ eligible or has never seen, or by any class if its constraints escape computed c
 that appears between an evaluation's snapshot and the time it blocks is not missed.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable
 
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import avoids_nodes, has_yielded
 from nomadpy.scheduler.offers.job_share import held_back
+from nomadpy.scheduler.turns import Turn
 from nomadpy.server.workloads.evaluations.waiting_lines import WaitingLines
 
 MAX_CLASSES = 100_000
+_FIRST_WOKEN = 4
+"""How many jobs with runs of the same shape try freed capacity first. Each that uses or yields it wakes two more."""
 
 
 class BlockedEvals:
@@ -33,6 +37,8 @@ class BlockedEvals:
         # Whether an evaluation may have yielded to other work, and the index at which some last stopped waiting.
         self._has_yielded = False
         self._claim_ended = 0
+        self._next_in_turn: dict[bytes, deque[Evaluation]] = {}
+        """By shape, the blocked evaluations that have not tried the capacity that was freed last."""
 
     def set_enabled(self, enabled: bool) -> None:
         """Turning it off drops all evaluations."""
@@ -42,6 +48,7 @@ class BlockedEvals:
             self._gained.clear()
             self._freed.clear()
             self.lines.clear()
+            self._next_in_turn.clear()
             self._claim_ended = 0
             self._gained_any = 0
 
@@ -69,9 +76,11 @@ class BlockedEvals:
         if held is not None and held.id == evaluation.id:
             del self._by_job[key]
 
-    def unblock(self, computed_class: str, index: int) -> list[Evaluation]:
+    def unblock(
+        self, computed_class: str, index: int, turn: Callable[[Evaluation], Turn] | None = None
+    ) -> list[Evaluation]:
         """Remove and return the evaluations that may benefit from a node of this class gaining
-        capacity at `index`.
+        capacity at `index`. With `turn`, most of those that need the same thing wait for `pass_turn`.
         """
         if not self.enabled:
             return []
@@ -79,7 +88,41 @@ class BlockedEvals:
             self._gained.clear()
             self._gained_any = index
         self._gained[computed_class] = index
-        return self._pop_matching(lambda evaluation: _is_class_eligible(evaluation, computed_class))
+        eligible = self._pop_matching(
+            lambda evaluation: _is_class_eligible(evaluation, computed_class)
+        )
+        return self._first_in_turn(eligible, turn) if turn else eligible
+
+    def pass_turn(self, evaluation: Evaluation) -> list[Evaluation]:
+        """Return the next evaluations with this one's shape, unless it has found that the capacity is gone."""
+        waiting = self._next_in_turn.get(self.lines.shapes.get(evaluation.id, b""))
+        if not waiting or (evaluation.status == "blocked" and not has_yielded(evaluation)):
+            return []
+        woken: list[Evaluation] = []
+        while waiting and len(woken) < 2:
+            candidate = waiting.popleft()
+            key = (candidate.namespace, candidate.job_id)
+            if self._by_job.get(key) is candidate:
+                woken.append(self._by_job.pop(key))
+        return woken
+
+    def unblock_passed_over(self) -> list[Evaluation]:
+        """Return the evaluations whose turn has not come, for a periodic retry."""
+        passed_over = {evaluation.id for rest in self._next_in_turn.values() for evaluation in rest}
+        self._next_in_turn.clear()
+        return self._pop_matching(lambda evaluation: evaluation.id in passed_over)
+
+    def _first_in_turn(
+        self, evaluations: list[Evaluation], turn: Callable[[Evaluation], Turn]
+    ) -> list[Evaluation]:
+        by_shape: dict[bytes, list[Evaluation]] = {}
+        for evaluation in evaluations:
+            by_shape.setdefault(self.lines.shapes.get(evaluation.id, b""), []).append(evaluation)
+        for shape, similar in by_shape.items():
+            if shape and len(similar) > _FIRST_WOKEN:
+                rest = self._next_in_turn[shape] = deque(sorted(similar, key=turn)[_FIRST_WOKEN:])
+                self._by_job.update(((other.namespace, other.job_id), other) for other in rest)
+        return [e for e in evaluations if (e.namespace, e.job_id) not in self._by_job]
 
     def unblock_quota(
         self, quota: str, index: int, fits: Callable[[Evaluation], bool] = lambda _: True

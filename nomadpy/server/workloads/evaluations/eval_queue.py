@@ -6,6 +6,7 @@ for which changes unblock which evaluations.
 """
 
 import asyncio
+import functools
 from collections.abc import Iterable
 
 from nomadpy.fsm.commands import EvalUpsert
@@ -25,6 +26,7 @@ from nomadpy.runtime.errors import NomadError
 from nomadpy.runtime.event_loop.notifier import wait_at_most
 from nomadpy.scheduler.decision import failed
 from nomadpy.scheduler.offers.job_share import held_back
+from nomadpy.scheduler.turns import turn_of
 from nomadpy.server.kernel.core import Core
 from nomadpy.server.kernel.leader.duty import Duty
 from nomadpy.server.kernel.leader.duty_activity import counted
@@ -164,6 +166,8 @@ class EvalQueue(Duty):
 
     def _route_evaluation(self, evaluation: Evaluation) -> None:
         if evaluation.type == "batch" and not self._is_restoring:
+            for next_in_turn in self.blocked.pass_turn(evaluation):
+                self._enqueue(next_in_turn)
             for released in self.blocked.lines.note(evaluation, self._core.snapshot()):
                 self._enqueue(released)
         if evaluation.status == "pending":
@@ -250,7 +254,8 @@ class EvalQueue(Duty):
             self._enqueue(evaluation)
 
     def _capacity_gained(self, node: Node, index: int) -> None:
-        for evaluation in self.blocked.unblock(node.computed_class, index):
+        turn = functools.partial(turn_of, snapshot=self._core.snapshot())
+        for evaluation in self.blocked.unblock(node.computed_class, index, turn):
             self._enqueue(evaluation)
 
     # -- tasks --------------------------------------------------------------------------------------
@@ -311,6 +316,7 @@ class EvalQueue(Duty):
                 *self.blocked.unblock_failed(),
                 *self.blocked.unblock_yielded(),
                 *self.blocked.unblock_avoiding(),
+                *self.blocked.unblock_passed_over(),
             ):
                 self._enqueue(evaluation)
             if self.broker.take_overflow():

@@ -4,6 +4,7 @@ If the first job in a line does not fit, neither do the rest. Only the front of 
 or the broker. Each evaluation that leaves the front releases two more, so a large gain in capacity is used quickly.
 
 Each parameterized job has its own lines, so that the scheduler sees the next run of every job and lets them take turns.
+The fronts of such lines have the same `shape` if they need the same thing, and blocked_evals.py wakes those a few at a time.
 """
 
 import bisect
@@ -12,6 +13,7 @@ import hashlib
 import msgspec
 
 from nomadpy.models.jobs.job import Job
+from nomadpy.models.jobs.neighbors import name_in_rules
 from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.models.scheduling.precedence import Rank, avoids_nodes, queue_name, rank_of
 from nomadpy.scheduler.placement.feasibility import requirements
@@ -41,12 +43,15 @@ class WaitingLines:
         self.parked: dict[str, Evaluation] = {}
         self._lines: dict[bytes, _Line] = {}
         self._members: dict[str, tuple[bytes, _Turn]] = {}
+        self.shapes: dict[str, bytes] = {}
+        """By the ID of each run's evaluation that would fit wherever another with its shape does."""
 
     def clear(self) -> None:
         """Drop all evaluations."""
         self.parked.clear()
         self._lines.clear()
         self._members.clear()
+        self.shapes.clear()
 
     def note(self, evaluation: Evaluation, snapshot: Snapshot) -> list[Evaluation]:
         """Record an evaluation's new state, which may park it. Returns the evaluations to schedule as a result."""
@@ -54,8 +59,11 @@ class WaitingLines:
         failed_on = None if job is None else _failed_on(evaluation, job, snapshot)
         if job is None or failed_on is None:
             return self.leave(evaluation.id)
-        owner = job.parent_id if avoids_nodes(evaluation) else ""
-        needs = _needs_of(job, queue_name(evaluation) or owner, failed_on)
+        shape = _needs_of(job, failed_on)
+        name = name_in_rules(job)
+        has_own_rules = avoids_nodes(evaluation) or snapshot.jobs_constraining(job.namespace, name)
+        owner = queue_name(evaluation) or (name if has_own_rules else "")
+        needs = shape + owner.encode()
         turn = (rank_of(evaluation), job.create_index, evaluation.id)
         released = []
         if self._members.get(evaluation.id) == (needs, turn):
@@ -63,6 +71,8 @@ class WaitingLines:
         else:
             released = self.leave(evaluation.id)
         self._members[evaluation.id] = (needs, turn)
+        if queue_name(evaluation) and not has_own_rules:
+            self.shapes[evaluation.id] = shape + str(job.priority).encode()
         line = self._lines.setdefault(needs, _Line())
         if line.front and line.front[0] < turn:
             bisect.insort(line.rest, turn)
@@ -90,6 +100,7 @@ class WaitingLines:
 
     def _remove(self, eval_id: str) -> bytes:
         needs, turn = self._members.pop(eval_id)
+        self.shapes.pop(eval_id, None)
         line = self._lines[needs]
         turns = line.rest if self.parked.pop(eval_id, None) else line.front
         del turns[bisect.bisect_left(turns, turn)]
@@ -124,7 +135,7 @@ def _failed_on(evaluation: Evaluation, job: Job, snapshot: Snapshot) -> list[str
     return None
 
 
-def _needs_of(job: Job, owner: str, failed_on: list[str]) -> bytes:
+def _needs_of(job: Job, failed_on: list[str]) -> bytes:
     """Return a digest of everything that decides whether any of the job's allocations can be placed."""
     groups = [
         (
@@ -138,6 +149,6 @@ def _needs_of(job: Job, owner: str, failed_on: list[str]) -> bytes:
         )
         for group in job.task_groups or ()
     ]
-    location = (job.namespace, job.node_pool, job.datacenters, job.constraints, owner, failed_on)
+    location = (job.namespace, job.node_pool, job.datacenters, job.constraints, failed_on)
     encoded = msgspec.msgpack.encode((location, job.all_at_once, job.done_indexes, groups))
     return hashlib.blake2b(encoded, digest_size=16).digest()

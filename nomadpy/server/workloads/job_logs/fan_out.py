@@ -45,6 +45,8 @@ class _Node:
         self.taken = asyncio.Event()
         self.is_active = False
         self.is_failing = False
+        self.tail = 0
+        """Only the first query skips earlier lines. A later one must return everything that was written since."""
 
 
 class FanOut:
@@ -85,6 +87,7 @@ class FanOut:
             for target in targets:
                 self._merge.expect(target.id)
                 self._start(target, follow=target.id in following)
+                self._nodes[target.id].tail = self._request.tail
             try:
                 await self._write()
             except NomadError as error:
@@ -164,8 +167,13 @@ class FanOut:
 
     async def _read(self, node: _Node, follow: bool) -> None:
         request = msgspec.structs.replace(
-            self._request, node_id=node.target.id, follow=follow, resume=dict(node.positions)
+            self._request,
+            node_id=node.target.id,
+            follow=follow,
+            resume=dict(node.positions),
+            tail=node.tail,
         )
+        node.tail = 0
         async with contextlib.AsyncExitStack() as stack:
             async with self._connecting, asyncio.timeout(FIRST_BATCH_S):
                 stream = await stack.enter_async_context(

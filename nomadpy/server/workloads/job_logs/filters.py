@@ -42,6 +42,8 @@ def node_request(request: JobLogsRead, now_ns: int) -> NodeLogsRead:
         grep=request.grep,
         since_ns=since_ns,
         until_ns=until_ns,
+        # These filters can leave out a stream's last lines.
+        tail=0 if request.grep or until_ns else request.tail,
     )
 
 

@@ -1,5 +1,6 @@
 """Batch jobs of one namespace and priority take turns, and the runs of each keep their order."""
 
+import asyncio
 import random
 
 import pytest
@@ -150,3 +151,25 @@ async def test_jobs_never_all_yield_to_each_other_and_each_keeps_its_order(seed)
             runs_of_job.sort(key=lambda alloc: alloc.job.meta["n"])
             placed_at = [alloc.create_time for alloc in runs_of_job]
             assert placed_at == sorted(placed_at)
+
+
+async def test_freed_capacity_wakes_only_the_jobs_whose_turn_is_next():
+    async with running() as world:
+        fleet = await Fleet.of(world, 1)
+        (node,) = fleet.nodes
+        for number in range(30):
+            await world.register(work(f"job{number:02}", cpu=2000))
+            await fleet.submit(2, f"job{number:02}")
+        await world.settled()
+        order = []
+        for _ in range(5):
+            (alloc,) = await placed(node)
+            order.append(job_of(alloc))
+            index = world.state.index
+            await exit_with(node, alloc, 0)
+            await asyncio.sleep(1)
+            assert sum(evaluation.modify_index > index for evaluation in world.state.evals()) < 15
+        assert len(set(order[1:])) == 4
+
+        nodes = [await world.node(f"n{number}") for number in range(1, 21)]
+        await world.until(lambda: all(map(live, nodes)), seconds=5)

@@ -153,3 +153,17 @@ async def test_a_rule_that_cannot_work_is_rejected(fields, message):
     async with running() as world:
         with pytest.raises(NomadError, match=message):
             await world.register(job(**fields))
+
+
+async def test_a_batch_job_that_is_kept_away_does_not_hold_up_a_similar_one():
+    async with running() as world:
+        node = await world.node("n0")
+        await run(world, job("db", Constraints=[rule("without_job", "noisy")]))
+        await run(world, job("big", cpu=1800))
+        for name in ("noisy", "quiet"):
+            await run(world, job(name, cpu=1000, Type="batch", Update=None))
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id="big"))
+        await world.settled()
+        await node.obey()
+        await world.until(lambda: nodes_of(world, "quiet") == ["n0"], seconds=5)
+        assert nodes_of(world, "noisy") == []
