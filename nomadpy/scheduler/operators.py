@@ -5,8 +5,8 @@ Those that depend on other allocations are in placement/distinct.py and placemen
 
 from functools import lru_cache
 
-from nomadpy.models.jobs import neighbors
 from nomadpy.models.nodes.device_attributes import Quantity, quantity
+from nomadpy.models.scheduling import neighbors
 from nomadpy.runtime.regexp import compile_pattern
 from nomadpy.scheduler.versions import satisfies
 

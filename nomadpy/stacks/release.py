@@ -358,6 +358,11 @@ class Deployer:
         hint = format_command(settings, "stack rollback", [state.name], namespace=state.namespace)
         if self.release and self.release.reverts:
             return f"To return the other services to release {target.number} too, run: {hint}"
+        changed = (
+            [step.job_id for step in self.release.services if step.changed] if self.release else []
+        )
+        if changed and not any(history.has_current(history.releases[-1], job) for job in changed):
+            return f"The failed changes are no longer running, but the stack differs from release {target.number}, the last one that passed."
         return f"The failed changes are still in place.\nTo return every service to release {target.number}, run: {hint}"
 
 

@@ -47,7 +47,6 @@ from nomadpy.models.jobs.job import (
     proxied_services_of,
     scaling_policies_of,
 )
-from nomadpy.models.jobs.neighbors import constrained_jobs
 from nomadpy.models.jobs.queued_child import QueuedChild
 from nomadpy.models.jobs.run import (
     QUEUED,
@@ -75,6 +74,7 @@ from nomadpy.models.quotas import usage
 from nomadpy.models.quotas.quota import QuotaSpec
 from nomadpy.models.scheduling.deployment import Deployment
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.neighbors import constrained_jobs
 from nomadpy.models.scheduling.precedence import place_in_queue, waiting_place
 from nomadpy.models.statuses import (
     CLIENT_TERMINAL,

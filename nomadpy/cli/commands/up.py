@@ -298,14 +298,8 @@ def deploy(
             )
             advice = f"To read its logs, run: {logs}"
         label = f" release {deployer.number}" if deployer.number else ""
-        outcome = f"did not deploy{label}"
-        if (
-            (release := deployer.release)
-            and release.failure
-            and not release.reverts
-            and any(step.changed and step.state != "waiting" for step in release.services)
-        ):
-            outcome += " successfully, and it was not reverted"
+        is_watched = deployer.release is not None and bool(deployer.release.watch_until)
+        outcome = f"deployed{label}, which then failed" if is_watched else f"did not deploy{label}"
         call.client.warn(f'\nStack "{stack.name}" {outcome}. {advice}')
         return status
     on_success(deployer.number)

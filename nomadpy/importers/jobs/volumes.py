@@ -10,8 +10,8 @@ from nomadpy.importers.jobs.csi_volumes import ATTACHMENT, MAX_MEMBERS
 from nomadpy.importers.jobs.groups import rule_block
 from nomadpy.importers.jobs.hcl_text import Block
 from nomadpy.importers.model import Group, Rule, Workload
-from nomadpy.models.jobs.neighbors import OPERATORS
 from nomadpy.models.nodes.volume_replica import ReplicationPolicy
+from nomadpy.models.scheduling.neighbors import OPERATORS
 
 # The image's user is unknown, so the volume must be world-writable.
 _PARAMETERS = {"mode": "0777"}

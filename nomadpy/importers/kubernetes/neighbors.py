@@ -5,7 +5,7 @@ from nomadpy.importers.kubernetes.placement import PREFERRED, REQUIRED, node_att
 from nomadpy.importers.kubernetes.pod import Pod
 from nomadpy.importers.model import DISTINCT_HOSTS, Rule, Workload
 from nomadpy.importers.source import Field
-from nomadpy.models.jobs.neighbors import WITH_JOB, WITHOUT_JOB
+from nomadpy.models.scheduling.neighbors import WITH_JOB, WITHOUT_JOB
 
 _HOST = "node.unique.name"
 _STRONGEST = 100

@@ -4,11 +4,11 @@ from collections.abc import Iterable
 
 from nomadpy.hcl.durations import go_quote
 from nomadpy.jobspec.validation import patterns
-from nomadpy.models.jobs import neighbors
 from nomadpy.models.jobs.constraint import Affinity, Constraint, Spread
 from nomadpy.models.jobs.job import Job, TaskGroup
 from nomadpy.models.jobs.resources import RequestedDevice
 from nomadpy.models.jobs.task import Task
+from nomadpy.models.scheduling import neighbors
 from nomadpy.runtime.regexp import pattern_error
 
 COMPARISONS = frozenset(("=", "==", "is", "!=", "not", "<", "<=", ">", ">="))

@@ -34,6 +34,8 @@ class Tally(Wire, frozen=True, kw_only=True, omit_defaults=True):
     is_comparable: bool = False
     """Whether an old instance has also served a visitor who got one of these errors."""
     median_ms: int = 0
+    has_one_visitor: bool = False
+    """Whether it has errors, and all of the service's requests in this observation came from one address."""
 
     @property
     def failed(self) -> int:

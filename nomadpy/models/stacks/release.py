@@ -163,6 +163,8 @@ class TrafficBaseline(Wire, frozen=True, kw_only=True):
     working_paths: tuple[str, ...] = ()
     failing_paths: tuple[str, ...] = ()
     medians_ms: dict[str, int] = _empty()
+    path_error_ratios: dict[str, float] | msgspec.UnsetType = msgspec.UNSET
+    """Those of its working paths that had server errors. A cluster whose upgrade is not finalized leaves it out."""
 
 
 class Baseline(Wire, frozen=True, kw_only=True):

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import msgspec
 
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.neighbors import WITH_JOB, WITHOUT_JOB
 from nomadpy.models.nodes.node import ALL_POOL, Node
 from nomadpy.models.scheduling.explanation import NodeVerdict
+from nomadpy.models.scheduling.neighbors import WITH_JOB, WITHOUT_JOB
 from nomadpy.models.statuses import REBOOTING
 from nomadpy.scheduler.explain.trials import Placed, Trials
 from nomadpy.scheduler.operators import holds

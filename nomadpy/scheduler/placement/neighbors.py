@@ -6,7 +6,8 @@ from typing import NamedTuple
 from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.jobs.constraint import Affinity
 from nomadpy.models.jobs.job import Job, TaskGroup
-from nomadpy.models.jobs.neighbors import (
+from nomadpy.models.nodes.node import Node
+from nomadpy.models.scheduling.neighbors import (
     OPERATORS,
     WITH_JOB,
     WITHOUT_JOB,
@@ -15,7 +16,6 @@ from nomadpy.models.jobs.neighbors import (
     neighbor_constraints,
     shared_attribute,
 )
-from nomadpy.models.nodes.node import Node
 from nomadpy.scheduler.placement.feasibility import DEFAULT_WEIGHT, resolve
 from nomadpy.scheduler.snapshot import Snapshot
 

@@ -343,7 +343,9 @@ async def test_every_failover_is_a_task_event_but_a_flapping_check_is_reported_o
             check_results.statuses[name] = status
             await asyncio.sleep(120)
     events = (world.servers.reported[alloc.id].task_states or {})["task"].events or []
-    assert sum(name in str(event) for event in events) == count
+    messages = [text for text in map(str, events) if name in text]
+    assert sum("passes again" not in text for text in messages) == count
+    assert sum("passes again" in text for text in messages) == 1
 
 
 async def test_check_restart_restarts_within_the_policy_and_then_fails(

@@ -32,6 +32,8 @@ def own_status(kind, uptime_s, method, path, chance):
             return 500
         case "half-fails-soon" if uptime_s > _SOON_S and chance.random() < 0.5:
             return 500
+        case "half-of-one-path" if method == "POST" and chance.random() < 0.5:
+            return 500
         case "fails-later" if uptime_s > 60:
             return 500
     return {"5xx": 500, "4xx": 400, "hanging": NO_RESPONSE}.get(kind, 200)

@@ -10,7 +10,15 @@ from typing import NamedTuple
 
 from tests.support.server.release_cases import GOOD, SHAPES
 
-BAD = ("5xx", "4xx", "one-path", "fails-soon", "half-fails-soon", "crashing-worker")
+BAD = (
+    "5xx",
+    "4xx",
+    "one-path",
+    "fails-soon",
+    "half-fails-soon",
+    "half-of-one-path",
+    "crashing-worker",
+)
 ROTATION_S = 5
 """How long requests fail while a password is rotated and the instances restart."""
 
@@ -120,7 +128,7 @@ def violations(plan, truth):
         is_unattributed = plan.shape in ("own-proxy", "published-port")
         # Nor can they fail a release without an experiment if they all belong to one visitor.
         is_unattributed |= plan.visitors == 1 and not plan.overlaps
-        is_obscure = outcome.kind == "half-fails-soon" and is_unattributed
+        is_obscure = outcome.kind.startswith("half-") and is_unattributed
         if outcome.verdict == "unknown" and not (
             is_disturbed or is_obscure or outcome.is_overtaken
         ):

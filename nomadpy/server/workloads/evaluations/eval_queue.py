@@ -15,10 +15,10 @@ from nomadpy.models.allocations.sizes import is_shrinking
 from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.csi.plugin import plugin_blocks, plugin_health
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.neighbors import constrained_jobs, name_in_rules
 from nomadpy.models.nodes.host_volume import READY
 from nomadpy.models.nodes.node import Node, pressure_of
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.neighbors import constrained_jobs, name_in_rules
 from nomadpy.models.scheduling.precedence import waiting_place
 from nomadpy.models.statuses import CLIENT_TERMINAL
 from nomadpy.runtime import logs

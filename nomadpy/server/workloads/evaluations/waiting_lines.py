@@ -13,8 +13,8 @@ import hashlib
 import msgspec
 
 from nomadpy.models.jobs.job import Job
-from nomadpy.models.jobs.neighbors import name_in_rules
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.neighbors import name_in_rules
 from nomadpy.models.scheduling.precedence import Rank, avoids_nodes, queue_name, rank_of
 from nomadpy.scheduler.placement.feasibility import requirements
 from nomadpy.scheduler.placement.volumes import claims_volumes

@@ -22,9 +22,9 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import server_terminal, terminal
 from nomadpy.models.frameworks.framework import ZERO
 from nomadpy.models.jobs.job import find_group
-from nomadpy.models.jobs.neighbors import name_in_rules
 from nomadpy.models.nodes.node import NodeEvent
 from nomadpy.models.scheduling.evaluation import Evaluation
+from nomadpy.models.scheduling.neighbors import name_in_rules
 from nomadpy.models.scheduling.plan import AllocStop, Plan, PlanOutcome
 from nomadpy.models.statuses import EVAL_TERMINAL
 from nomadpy.runtime import logs

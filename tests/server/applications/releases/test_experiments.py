@@ -5,15 +5,18 @@ import math
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from nomadpy.feature_state.alerts import ALERTS
 from nomadpy.feature_state.releases.releases import newest
+from nomadpy.feature_state.releases.schema import RELEASES
 from nomadpy.models.calls import JobScale
 from nomadpy.models.stacks.release import ReleaseEvidence
 from nomadpy.models.stacks.watch import WATCH_KEY
 from nomadpy.rpc.methods import jobs, releases
 from nomadpy.server.applications.releases.evidence import replay
 from nomadpy.server.applications.releases.judging.verdicts import OUTAGE_NOTE
+from nomadpy.server.applications.releases.observing.controls import controls_for
 from nomadpy.state.engine.table import values
 from tests.support.server.release_site import application, site, web
 
@@ -145,3 +148,25 @@ async def test_a_release_is_judged_before_an_upgrade_is_finalized():
         assert (release.status, running.running()) == ("failed", {"web": [1]})
         row = newest(running.app.world.state, "default", "app")
         assert (row.observations, release.verdict) == (msgspec.UNSET, msgspec.UNSET)
+
+
+@pytest.mark.parametrize(
+    ("changed", "ports", "expected"),
+    [
+        (["worker"], (), []),
+        (["worker"], ("port 80",), None),
+        (["web", "worker"], ("port 80",), ["web"]),
+    ],
+)
+async def test_a_worker_that_listens_is_a_suspect(changed, ports, expected):
+    async with site() as running:
+        before, after = (application(version, "good", "one-replica", 1) for version in (1, 2))
+        await running.up(*before)
+        await running.up(
+            *(new if new["ID"] in changed else old for old, new in zip(before, after, strict=True))
+        )
+        state = running.app.world.state
+        row = state.rows(RELEASES).get(running.app.release.id)
+        row = replace(row, baseline=replace(row.baseline, open_ports={"worker": ports}))
+        jobs = controls_for(row, state, lambda *_: None)
+        assert (jobs and [job.parent_id for job in jobs]) == expected

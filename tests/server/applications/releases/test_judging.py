@@ -7,8 +7,9 @@ import pytest
 from nomadpy.models.network.requests import LoggedRequest
 from nomadpy.models.stacks.calls import NO_RESPONSE
 from nomadpy.models.stacks.observations import Observation
-from nomadpy.models.stacks.release import Baseline
+from nomadpy.models.stacks.release import Baseline, ReleaseEvidence, StackRelease
 from nomadpy.server.applications.releases.judging.symptoms import Symptoms
+from nomadpy.server.applications.releases.judging.verdicts import judge
 from nomadpy.server.applications.releases.observing.baseline import traffic_baseline
 from nomadpy.server.applications.releases.observing.tallies import tallies_of
 
@@ -62,6 +63,10 @@ INNOCENT = {
     "one visitor on a broken path": ([USUAL], [USUAL, visitors(1, rate=50, clients=1, path="/x")]),
     "one visitor on a busy path": ([USUAL], [USUAL, visitors(1, rate=50, clients=1)]),
     "one visitor on a quiet site": ([], [visitors(1, rate=50, clients=1)]),
+    "a path that always failed now and then": (
+        [visitors(0), visitors(0.3, rate=2, path="/x")],
+        [visitors(0), visitors(0.3, rate=2, path="/x")],
+    ),
     "more visitors on a broken path": (
         [USUAL, visitors(1, rate=0.2, path="/x")],
         [USUAL, visitors(1, path="/x")],
@@ -82,6 +87,16 @@ GUILTY = {
         [visitors(1, during=range(60)), visitors(0, rate=3, path="/x")],
         [USUAL, visitors(1, rate=3, path="/x")],
         8,
+    ),
+    "half of one path": (
+        [USUAL, visitors(0, rate=3, path="/x")],
+        [USUAL, visitors(0.5, rate=3, path="/x")],
+        25,
+    ),
+    "half of one path, behind a CDN": (
+        [visitors(0, rate=3, clients=1), visitors(0, rate=2, clients=1, path="/x")],
+        [visitors(0, rate=3, clients=1), visitors(0.5, rate=2, clients=1, path="/x")],
+        25,
     ),
     "a quiet site": ([visitors(0, rate=1)], [visitors(1, rate=1)], 40),
 }
@@ -105,3 +120,16 @@ def test_a_url_gets_longer_to_recover_if_its_service_may_be_starting(status, las
     seen = [symptoms.add(failing, now_s) for now_s in range(lasts_s + 1)]
     assert [symptom.is_lasting for symptom in seen] == [False] * lasts_s + [True]
     assert symptoms.add(Observation(time=0, stage="watch"), lasts_s + 1) is None
+
+
+def test_time_without_a_leader_does_not_complete_a_watch():
+    def verdict(times_s):
+        observations = tuple(Observation(time=time_s * 10**9, stage="watch") for time_s in times_s)
+        release = StackRelease(id="r", namespace="default", stack="app")
+        evidence = ReleaseEvidence(
+            release=release, baseline=Baseline(), trials={}, observations=observations
+        )
+        return judge(evidence).verdict
+
+    assert verdict([0, 2, 4, 90]) is None
+    assert verdict([0, 2, 4, *range(90, 110, 2)]) == "pass"

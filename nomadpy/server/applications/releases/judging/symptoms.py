@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from nomadpy.models.stacks.observations import Observation, Tally
 from nomadpy.models.stacks.release import Baseline, TrafficBaseline
+from nomadpy.server.applications.releases.judging.flaky_paths import FlakyPaths
 from nomadpy.server.applications.releases.judging.statuses import (
     GATEWAY_ERRORS,
     STARTING_S,
@@ -82,6 +83,7 @@ class Symptoms:
         self._urls_since_s: dict[str, float] = {}
         self._url_scores: dict[str, float] = {}
         self._streaks: dict[str, _Run] = {}
+        self._flaky_paths = FlakyPaths(self._traffic)
         self._intervals: dict[str, _Run] = {}
         self._bad_intervals: dict[str, list[_Run]] = defaultdict(list)
 
@@ -108,6 +110,7 @@ class Symptoms:
         return worst if worst.path else worst._replace(path=next(broken, None))
 
     def _count(self, tallies: Sequence[Tally], now_s: float) -> None:
+        self._flaky_paths.add(tallies, now_s)
         succeeded = {tally.path for tally in tallies if tally.failed < tally.requests}
         for tally in tallies:
             if tally.path in succeeded:
@@ -154,6 +157,10 @@ class Symptoms:
                 requests = sum(interval.requests for interval in intervals)
                 text = f'{errors} of {requests} requests to service "{service}" failed'
                 yield Symptom(text, is_lasting)
+        for flaky in self._flaky_paths.find():
+            if flaky.path not in self._outages:
+                text = f"{flaky.path} worked before, but {flaky.errors} of its last {flaky.requests} requests failed"
+                yield Symptom(text, flaky.is_lasting)
 
 
 def slowness(baseline: Baseline, observations: Sequence[Observation]) -> str | None:

@@ -27,6 +27,8 @@ from nomadpy.server.applications.releases.judging.trials import TrialJudge
 OUTAGE_NOTE = "For a while, an instance of the last good release failed too, so the cause of those errors was probably outside this release."
 _MAX_GAP_S = 30
 """A longer time between two observations, such as one without a leader, counts only as this much."""
+_MAX_WATCHED_GAP_S = 8
+"""Toward the length of the watch, it counts only as this much, which is the longest regular interval."""
 _RECOVERY_S = 30
 """How long errors are put down to other trouble after it has ended."""
 _RETRY_S = 45
@@ -141,7 +143,7 @@ class _Watch:
         if previous is observation or previous.stage == "rollout":
             self._deadline_s = self._now_s + observation.watch_s + DOUBT_S
         if previous.stage == "watch" and not observation.is_blind:
-            self._watched_s += step_s
+            self._watched_s += min(step_s, _MAX_WATCHED_GAP_S)
         if self._watched_s > _WARM_UP_S:
             self._warm.append(observation)
         return step_s

@@ -77,14 +77,21 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
     ]
     return TrafficBaseline(
         requests=len(errors),
-        # An outage that has ended must not make errors look usual.
-        error_ratio=min(
-            sum(part) / max(len(part), 1) for part in (errors, errors[-_RATIO_REQUESTS:])
-        ),
+        error_ratio=_usual_ratio(errors),
         working_paths=tuple(medians_ms),
         failing_paths=tuple(sorted(failing)),
         medians_ms=medians_ms,
+        path_error_ratios={
+            path: ratio
+            for path in medians_ms
+            if (ratio := _usual_ratio([request.failed for request in by_path[path]]))
+        },
     )
+
+
+def _usual_ratio(errors: Sequence[bool]) -> float:
+    """An outage that has ended must not make errors look usual."""
+    return min(sum(part) / max(len(part), 1) for part in (errors, errors[-_RATIO_REQUESTS:]))
 
 
 def representative(
@@ -177,6 +184,12 @@ async def _measure(services: Services, row: StoredRelease, jobs: Sequence[Job]) 
         row = row.updated(checked_urls=(*row.release.checked_urls, *urls))
         outages = (*urls, *broken_paths(baseline, listed.requests))
         baseline = replace(baseline, outages=outages or UNSET)
+    if state.log_format() < OBSERVATIONS_FORMAT:
+        traffic = {
+            name: replace(entry, path_error_ratios=UNSET)
+            for name, entry in baseline.traffic.items()
+        }
+        baseline = replace(baseline, traffic=traffic)
     return replace(row, baseline=baseline, trials=trials)
 
 

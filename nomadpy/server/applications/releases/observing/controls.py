@@ -26,16 +26,23 @@ def controls_for(
     if not row.fallback.number:
         return None
     jobs = stack_jobs(state, release.namespace, release.stack)
-    suspects = row.fallback.digests.keys() - workers_among(jobs)
+    workers = workers_among(jobs)
+    # Other services can call one that declares no port.
+    listening = {job_id for job_id, ports in row.baseline.open_ports.items() if ports}
+    suspects = row.fallback.digests.keys() - (workers - listening)
     controls = []
+    is_complete = True
     for job in jobs:
         if job.id not in suspects or job.type in ("batch", "sysbatch") or not has_instances(job):
             continue
         old = version_for_control(row, job, state, read_variable)
-        if old is None or not overlaps(job) or own_data(job) or _exposure(old) != _exposure(job):
+        if old and overlaps(job) and not own_data(job) and _exposure(old) == _exposure(job):
+            controls.append(_control(release, old))
+        elif job.id in workers:
+            is_complete = False
+        else:
             return None
-        controls.append(_control(release, old))
-    return controls
+    return controls if controls or is_complete else None
 
 
 def running_controls(release: StackRelease, state: Snapshot) -> list[Job]:

@@ -85,6 +85,9 @@ class Observer:
             return None
         await self._await_handover(row)
         earlier = [entry for entry in evidence.observations if entry.stage != "trial"]
+        if not self._cursor_ns and earlier and earlier[-1].stage == "watch":
+            # A new leader also counts the requests that were served while nobody watched.
+            self._cursor_ns = earlier[-1].time
         return await self._observe_stack(row, list(filter(has_instances, jobs)), earlier)
 
     async def is_up_to_date(self, row: StoredRelease) -> bool:

@@ -39,6 +39,9 @@ def tallies_of(
         side = (jobs[request.alloc_id], request.alloc_id in old_ids)
         groups[request.service, path if path in kept else "", *side].append((request, has_failed))
     old_clients = {request.client for request in requests if request.alloc_id in old_ids}
+    clients = defaultdict(set)
+    for request in requests:
+        clients[request.service].add(request.client)
     tallies = []
     for (service, path, job_id, is_old), group in groups.items():
         failed = [request for request, has_failed in group if has_failed]
@@ -55,6 +58,7 @@ def tallies_of(
             status=max((request.status for request in failed), default=0),
             is_comparable=any(request.client in old_clients for request in failed),
             median_ms=statistics.median_low(request.latency_ms for request, _ in group),
+            has_one_visitor=bool(failed) and len(clients[service]) == 1,
         )
         tallies.append(tally)
     return tuple(tallies)
