@@ -9,6 +9,7 @@ import pytest
 from tests.support.compose_site import App, compose_site
 from tests.support.docker_daemon import IMAGE
 from tests.support.faults import planted_app
+from tests.support.faults.order_project import unpack_debian
 from tests.support.waiting import wait
 
 HOST_PYTHON = [f"{path}:{path}:ro" for path in ("/usr", "/lib", "/lib64") if os.path.exists(path)]
@@ -23,6 +24,11 @@ def site():
             "the network",
         )
         yield site
+
+
+@pytest.fixture(scope="session")
+def debian(tmp_path_factory):
+    return unpack_debian(tmp_path_factory.mktemp("debian"))
 
 
 @pytest.fixture(scope="module")

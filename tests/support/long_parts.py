@@ -76,6 +76,7 @@ PARTS = {
     "e2e-other": "e2e/*",
     "agent": "agent/*",
     "resilience-previews": "chaos/test_celery.py chaos/test_previews.py",
+    "exploration-correct": "chaos/exploration/test_correct_applications.py",
     "exploration": "chaos/exploration/*",
     "resilience": "chaos/*",
     "faults": "faults/* jepsen/*",

@@ -64,6 +64,20 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         """The label, or the request without its user, password and query, which may be secret."""
         return self.label or f"{self.method} {shown_url(self.url)}".removeprefix("GET ")
 
+    def with_id(self, request_id: str) -> Target:
+        """Return the request with a value in place of $CHAOS_ID."""
+
+        def filled(text: str) -> str:
+            return text.replace("$CHAOS_ID", request_id)
+
+        return msgspec.structs.replace(
+            self,
+            url=filled(self.url),
+            body=filled(self.body),
+            headers=tuple((name, filled(value)) for name, value in self.headers),
+            expected=tuple(map(filled, self.expected)),
+        )
+
 
 def shown_url(url: str) -> str:
     """A URL without user, password and query."""
@@ -133,9 +147,8 @@ async def send_probe(client: aiohttp.ClientSession, target: Target) -> str:
 
 async def ledger_request(target: Target, write_id: str, max_bytes: int) -> tuple[str, bytes]:
     """With `target` bound, implements `ledger.Request`."""
-    url, body = (text.replace("$CHAOS_ID", write_id) for text in (target.url, target.body))
     async with session() as client:
-        return await _fetch(client, msgspec.structs.replace(target, url=url, body=body), max_bytes)
+        return await _fetch(client, target.with_id(write_id), max_bytes)
 
 
 async def _fetch(

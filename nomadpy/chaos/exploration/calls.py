@@ -2,12 +2,19 @@
 
 import base64
 import itertools
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from nomadpy.faults.relay.messages import Exchange, IdPlace
+from nomadpy.faults.relay import protocols
+from nomadpy.faults.relay.messages import DROP, HOLD, STATUSES, Exchange, IdPlace
+
+ALONE, OVERLAPPING, RELEASED = range(3)
+"""The phases of a window: before a second request is sent, after that, and after a delay has ended."""
+_SQL_PREPARATIONS = re.compile(r"BEGIN|START|SET|PING|PREPARE [^,]+")
+_READS = re.compile(r"(?:GET|HEAD|SELECT|SHOW|MGET|HM?GET|HGETALL|EXISTS)(?: [^,]*)?")
 
 
 class Call(NamedTuple):
@@ -28,6 +35,7 @@ class Sighting(NamedTuple):
     alloc_id: str
     exchange: Exchange
     is_late: bool = False
+    phase: int = ALONE
 
 
 @dataclass(frozen=True)
@@ -56,6 +64,27 @@ class Step:
     def is_late(self) -> bool:
         """Whether this is background work."""
         return self.sighting.is_late or self.id_place == "reply"
+
+    @property
+    def has_arrived(self) -> bool:
+        """Whether the callee received it."""
+        return self.sighting.exchange.failure not in (DROP, HOLD, *STATUSES)
+
+    @property
+    def is_read(self) -> bool:
+        """Whether its name suggests that it changes nothing. That can order the trials, but must not rule one out."""
+        return bool(_READS.fullmatch(self.call.label))
+
+    @property
+    def is_preparation(self) -> bool:
+        """Whether its effect ends with its connection. That depends on the protocol: in Redis, SET is a write."""
+        label = self.call.label
+        protocol = self.sighting.exchange.protocol
+        if label == protocols.CONNECT:
+            return True
+        if protocol in (protocols.POSTGRES, protocols.MYSQL):
+            return bool(_SQL_PREPARATIONS.fullmatch(label))
+        return protocol == protocols.REDIS and label in ("PING", "INFO")
 
 
 def markers_of(request_id: int) -> list[bytes]:
@@ -108,6 +137,15 @@ def waiting_calls(sightings: Iterable[Sighting]) -> set[Call]:
         if sighting.exchange.is_pushed
         or not (sighting.exchange.is_answered or sighting.exchange.request_has_id)
     }
+
+
+def misses(steps: Iterable[Step], warm: Collection[Call]) -> list[Step]:
+    """Return the steps that a request needs only on a cache miss. warm: the calls of a request that directly follows another."""
+    return [
+        step
+        for step in dict.fromkeys(steps)
+        if not (step.call in warm or step.id_place or step.is_late or step.is_preparation)
+    ]
 
 
 def repeatable(recordings: Sequence[Sequence[Step]]) -> tuple[list[Step], list[Step]]:

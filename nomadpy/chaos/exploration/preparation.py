@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.chaos.application import DeployedApplication
+from nomadpy.chaos.exploration.execution.preview import Preview
 from nomadpy.chaos.exploration.explorer import Explorer, Scope
-from nomadpy.chaos.exploration.preview import Preview
 from nomadpy.chaos.exploration.requests import Request, requests_of
 from nomadpy.chaos.preparation import Options, plan_requests
 from nomadpy.chaos.probes import is_request, parse_request
@@ -34,14 +34,33 @@ _MAY_BE_SECRET = re.compile(r"pass|secret|token|key|auth|://[^/ ]*@| -[pau]\s*\S
 def new_explorer(
     options: Options,
     application: DeployedApplication,
-    redeploy: Callable[[], object],
+    redeploy: Callable[[], DeployedApplication],
 ) -> Explorer:
     """Return an explorer for a preview. redeploy: replaces it with an empty one. Raises CliError."""
+    preview = Preview(application, _outside_names(application.services))
+
+    def start_over() -> Scope:
+        replacement = redeploy()
+        preview.switch_to(replacement)
+        return _plan(options, replacement)[0]
+
+    scope, notes = _plan(options, application)
+    if not (options.verify or options.invariant):
+        notes.append("No data was checked. Add -write and -verify, or -invariant.")
+    if not (options.with_kills or options.replays):
+        notes.append("No caller was killed. Add -with-kills for that.")
+    explorer = Explorer(scope, preview, start_over)
+    explorer.exploration.notes += notes
+    return explorer
+
+
+def _plan(options: Options, application: DeployedApplication) -> tuple[Scope, list[str]]:
+    """Return the scope with one deployment's addresses, and notes about it."""
     timeout_s = options.template.timeout_s
-    # The exploration applies its own timeouts, one of which is a little longer. It sends one request at a time.
+    # The exploration applies its own timeouts, one of which is a little longer. It sends requests at no fixed rate.
     template = replace(options.template, timeout_s=2 * timeout_s + 1)
     plan = plan_requests(dataclasses.replace(options, template=template, rate=0), application)
-    requests = requests_of(plan.settings, options.write)
+    requests = requests_of(plan.settings, options.write, template.headers)
     if not requests:
         raise CliError(
             "\n".join([*plan.notes, "There is no request to explore. Add -write or -probe."])
@@ -57,15 +76,7 @@ def new_explorer(
         patience_s=options.verify_timeout_s,
         time_limit_s=options.time_limit_s,
     )
-    preview = Preview(application, _outside_names(application.services), redeploy)
-    explorer = Explorer(scope, preview)
-    notes = explorer.exploration.notes
-    notes += plan.notes
-    if not (options.verify or options.invariant):
-        notes.append("No data was checked. Add -write and -verify, or -invariant.")
-    if not (options.with_kills or options.replays):
-        notes.append("No caller was killed. Add -with-kills for that.")
-    return explorer
+    return scope, list(plan.notes)
 
 
 def _setup(options: Options, application: DeployedApplication) -> Request:

@@ -1,12 +1,14 @@
 """Present an exploration: its verdict, and its findings and coverage as text, JSON, JUnit XML and HTML. Pure."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from html import escape
 from typing import Any
 
 from nomadpy.chaos.experiment.summary import NO_VERDICT, NOT_INJECTED, UNWELL
+from nomadpy.chaos.exploration.agenda import OUT_OF_TIME
+from nomadpy.chaos.exploration.causes import Finding
 from nomadpy.chaos.exploration.diagram import diagram
-from nomadpy.chaos.exploration.results import Exploration, Finding
+from nomadpy.chaos.exploration.results import Exploration
 from nomadpy.chaos.exploration.trials import Omission, Trial
 from nomadpy.faults.reports.junit import Case, junit_document
 from nomadpy.faults.reports.page import page
@@ -14,6 +16,7 @@ from nomadpy.runtime.printable import counted, in_sentence
 
 TITLE = "Exploration of failed calls"
 TRIED = "Failures (! is a finding, ? is unconfirmed)"
+_MAX_LISTED = 12
 
 ReplayCommand = Callable[[str], str]
 """Returns the command that replays a value of -replay."""
@@ -24,19 +27,21 @@ def judged(exploration: Exploration) -> tuple[int, str]:
     findings, tried = exploration.findings(), exploration.tried()
     bugs = [finding for finding in findings if exploration.is_replay or not finding.is_warning]
     scope = f"{counted(len(tried), 'failure')} of {counted(len(_subjects(exploration)), 'call')}"
+    left = sum(reason == OUT_OF_TIME for reason in exploration.skipped.values())
     if not exploration.is_complete:
         return UNWELL if bugs else NO_VERDICT, f"{exploration.error} Tried only {scope}."
+    limit = f" The time limit left out {left} more." if left else ""
     if bugs:
-        return UNWELL, f"Tried {scope}, with {counted(len(findings), 'finding')}."
+        return UNWELL, f"Tried {scope}, with {counted(len(findings), 'finding')}.{limit}"
     if exploration.damage:
         problem = exploration.damage[0].text
         return NO_VERDICT, f"Tried {scope}. No failure caused this twice, but {problem}"
-    if not tried:
+    if not _subjects(exploration) and not any(t.service or exploration.is_replay for t in tried):
         return (
             NOT_INJECTED,
             "Nothing was tried. Add a -write or -probe that makes a service call another.",
         )
-    if exploration.missed():
+    if any(exploration.is_replay or exploration.is_basic(t) for t in exploration.missed()):
         return NOT_INJECTED, (
             f"Tried only {scope}, because the application stopped making a call. "
             "If a circuit breaker stayed open, raise -recovery-timeout."
@@ -44,24 +49,35 @@ def judged(exploration: Exploration) -> tuple[int, str]:
     verdict = f"Tried {scope}, and found no problem."
     if findings:
         verdict = f"Tried {scope}, with {counted(len(findings), 'warning')} and no other finding."
-    if remaining := len(set(exploration.trials) - tried.keys()):
+    if remaining := len(set(exploration.trials) - tried.keys()) - left:
         verdict += f" It did not try {remaining} more."
-    return 0, verdict
+    return 0, verdict + limit
 
 
 def diagram_of(finding: Finding) -> list[str]:
     """Return the diagram of the attempt that showed a finding."""
     request, attempt = finding.recording.request, finding.attempt
-    steps = attempt.steps if finding.trial.step else finding.recording.steps
-    return diagram(request.name, request.entry, attempt.response, steps, finding.trial.failure)
+    steps = finding.recording.steps if finding.trial.service else attempt.steps
+    name = finding.recording.name
+    return diagram(
+        name, request.entry, attempt.response, steps, finding.trial.failure, attempt.rival
+    )
 
 
 def finding_lines(finding: Finding, replay: ReplayCommand) -> list[str]:
     """Return what follows a finding's sentence."""
     lines = diagram_of(finding)
-    if finding.similar:
-        failures = in_sentence(trial.failure for trial in finding.similar)
-        lines.append(f"The same happened with {failures}.")
+    similar: dict[str, list[str]] = {}
+    for subject, failure in (trial.cell for trial in finding.similar):
+        similar.setdefault(subject, []).append(failure)
+    if own := similar.pop(finding.trial.cell[0], None):
+        lines.append(f"The same happened with {in_sentence(dict.fromkeys(own))}.")
+    if similar:
+        others = [
+            f"{subject} ({' '.join(dict.fromkeys(failures))})"
+            for subject, failures in similar.items()
+        ]
+        lines.append(f"These seem to have the same cause: {_listed(others)}.")
     return [*lines, f"Replay: {replay(finding.trial.spec)}"]
 
 
@@ -71,8 +87,10 @@ def coverage_rows(exploration: Exploration) -> list[tuple[str, str, str]]:
     marks |= {trial: "!" for f in exploration.findings() for trial in (f.trial, *f.similar)}
     rows: dict[tuple[str, str], list[str]] = {}
     for trial in exploration.tried():
-        failures = rows.setdefault((trial.request, str(trial.step or trial.service)), [])
-        failures.append(trial.failure + marks.get(trial, ""))
+        subject, failure = trial.cell
+        rows.setdefault((trial.request, subject), []).append(failure + marks.get(trial, ""))
+    order = list(exploration.recordings)
+    rows = dict(sorted(rows.items(), key=lambda row: order.index(row[0][0])))
     return [(*key, " ".join(failures)) for key, failures in rows.items()]
 
 
@@ -95,11 +113,18 @@ def _omission_lines(exploration: Exploration) -> list[str]:
             by_failures.setdefault(in_sentence(failures) if failures else "", []).append(subject)
         for failures_text, names in by_failures.items():
             prefix = f"{failures_text} for " if failures_text else ""
-            lines.append(f"{prefix}{'; '.join(names)}: {reason}.")
+            lines.append(f"{prefix}{_listed(names)}: {reason}.")
     if exploration.background and not exploration.is_replay:
         calls = "; ".join(map(str, exploration.background))
         lines.append(f"Background calls, unless they carry the request's ID: {calls}.")
     return lines
+
+
+def _listed(texts: Sequence[str]) -> str:
+    shown = "; ".join(texts[:_MAX_LISTED])
+    if len(texts) <= _MAX_LISTED:
+        return shown
+    return f"{shown}; and {len(texts) - _MAX_LISTED} more, which -json lists"
 
 
 def _notes(exploration: Exploration) -> list[str]:
@@ -186,7 +211,12 @@ def _doubtful(exploration: Exploration) -> set[Trial]:
 
 
 def _subjects(exploration: Exploration) -> set[object]:
-    return {(trial.request, trial.step) for trial in exploration.tried() if trial.step}
+    return {
+        (trial.request, step)
+        for trial in exploration.tried()
+        for step in (trial.step, trial.then.step if trial.then else None)
+        if step
+    }
 
 
 def _findings_json(findings: Iterable[Finding]) -> list[dict[str, Any]]:

@@ -1,73 +1,34 @@
 """What an exploration did, and the findings that follow from it. Pure."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from nomadpy.chaos.exploration.attempts import (
+    CRASH,
     HANG,
     STALE,
+    STAMPEDED,
     STUCK,
     Attempt,
     Recording,
     Symptom,
-    resent,
 )
 from nomadpy.chaos.exploration.calls import Call
+from nomadpy.chaos.exploration.causes import Finding, by_cause
 from nomadpy.chaos.exploration.trials import Omission, Trial
-from nomadpy.chaos.exploration.violations import shape_of
 
 _PREDECESSORS = 2
-
-
-@dataclass
-class Finding:
-    """A failure that the application mishandles. attempt: the last one that showed it. similar: other failures with the same outcome."""
-
-    trial: Trial
-    attempt: Attempt
-    symptoms: list[Symptom]
-    recording: Recording
-    similar: list[Trial] = field(default_factory=list)
-
-    @property
-    def is_warning(self) -> bool:
-        """Whether it is only a missing timeout, which does not damage data."""
-        return all(symptom.kind == HANG for symptom in self.symptoms)
-
-    @property
-    def reaction(self) -> str:
-        """What the application did about the failure, as a clause, or ""."""
-        step = self.trial.step
-        if self.symptoms[0].subject or (self.trial.is_repeated and step):
-            return ""
-        retries = resent(self.attempt.steps, self.recording.steps)
-        if outer := [call for call in retries if step and call.callee == step.call.caller]:
-            return f"{outer[0].caller} sent {outer[0].label} again"
-        if step and step.call in retries and step.id_place != "reply":
-            return f"{step.call.caller} sent it again"
-        if step and step.is_late:
-            return "the request had already succeeded"
-        if response := self.attempt.response:
-            return f"the request failed ({response})"
-        return "the request still succeeded"
-
-    @property
-    def sentence(self) -> str:
-        """The whole finding."""
-        *clauses, last = filter(None, [self.reaction, *(s.text for s in self.symptoms)])
-        outcome = f"{', '.join(clauses)}, and {last}" if clauses else last
-        return f"When {self.trial.clause}, {outcome.rstrip('.')}."
 
 
 @dataclass
 class Exploration:
     """The record of an exploration.
 
-    trials: those that were planned. damage: every problem with the data, whatever caused it. masked_attempts: how many began
+    trials: those that were planned. damage: every crash and problem with the data, whatever caused it. masked_attempts: how many began
     while the invariant was already failing. error: why it ended early. suspects: the attempts whose damage
     had not been judged by then. slow_recoveries: the service that was restarted after each of these trials, which
-    have not been repeated with the whole recovery timeout.
+    have not been repeated with the whole recovery timeout. skipped: why each of these trials was left out.
     """
 
     is_replay: bool = False
@@ -83,29 +44,26 @@ class Exploration:
     suspects: list[Attempt] = field(default_factory=list)
     slow_recoveries: dict[Trial, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
-    _skipped: dict[Trial, str] = field(default_factory=dict)
+    skipped: dict[Trial, str] = field(default_factory=dict)
+
+    @property
+    def has_crashes(self) -> bool:
+        """Whether any service has crashed."""
+        return any(symptom.kind == CRASH for symptom in self.damage)
 
     def add_recording(self, recording: Recording) -> None:
         """Keep a request's calls."""
-        name = recording.request.name
+        name = recording.name
         self.recordings[name] = recording
         reason = "the request does not make this call every time"
-        self.omissions += [Omission(name, str(step), (), reason) for step in recording.varying]
+        steps = (step for step in recording.varying if step not in recording.misses)
+        self.omissions += [Omission(name, str(step), (), reason) for step in steps]
 
-    def add_cold_calls(self, calls_by_request: Mapping[str, set[Call]]) -> None:
-        """Note the calls that the requests made while they warmed up, and that no recording has."""
-        known = set(self.background)
-        for recording in self.recordings.values():
-            known.update(step.call for step in (*recording.steps, *recording.varying))
-        reason = "only the first requests made this call, as on a cache miss"
-        for name, calls in calls_by_request.items():
-            self.omissions += [
-                Omission(name, str(call), (), reason) for call in sorted(calls - known)
-            ]
-
-    def skip(self, trial: Trial, reason: str) -> None:
-        """Note that a planned trial was left out."""
-        self._skipped[trial] = reason
+    def is_basic(self, trial: Trial) -> bool:
+        """Return whether a trial is a single failure of a call that its request always makes. A verdict needs all of those."""
+        if trial.then or trial.resends or trial.is_overlap:
+            return False
+        return trial.step not in self.recordings[trial.request].misses
 
     def discard_clean_attempts(self, start: int) -> list[Trial]:
         """Forget the attempts from `start` on that have no symptom, and return those of their trials that have no other attempt."""
@@ -132,11 +90,15 @@ class Exploration:
         missed = self.missed()
         omissions = list(self.omissions)
         for trial in (trial for trial in self.trials if trial not in tried):
-            reason = self._skipped.get(trial, "the run ended first")
-            if trial in missed:
-                reason = "the request did not make the call again"
-            subject = str(trial.step or trial.service)
-            omissions.append(Omission(trial.request, subject, (trial.failure,), reason))
+            reason = (
+                "the request did not make the call again"
+                if trial in missed
+                else "the run ended first"
+            )
+            subject, failure = trial.cell
+            omissions.append(
+                Omission(trial.request, subject, (failure,), self.skipped.get(trial, reason))
+            )
         return omissions
 
     def unconfirmed_trials(
@@ -162,20 +124,13 @@ class Exploration:
         return [t for t in dict.fromkeys(nearby) if len(tried[t]) == 1 and t not in trials]
 
     def findings(self) -> list[Finding]:
-        """Return what happened twice, or once in a replay. Failures of one call with the same outcome share a finding."""
-        groups: dict[object, Finding] = {}
-        for finding in self._findings():
-            trial = finding.trial
-            outcome = tuple((s.kind, shape_of(s.text)) for s in finding.symptoms)
-            was_resent = finding.reaction.endswith("again")
-            key = trial.request, trial.step or trial.service, outcome, was_resent
-            if groups.setdefault(trial if self.is_replay else key, finding) is not finding:
-                groups[key].similar.append(trial)
-        return sorted(groups.values(), key=lambda finding: finding.is_warning)
+        """Return what happened twice, with one finding for each cause. In a replay, return what happened at all."""
+        findings = self.confirmed() if self.is_replay else by_cause(self.confirmed())
+        return sorted(findings, key=lambda finding: finding.is_warning)
 
     def unconfirmed(self) -> list[Finding]:
         """Return what happened only once, unless a finding explains it."""
-        confirmed = self._findings()
+        confirmed = self.confirmed()
         explained = {(s.kind, s.subject or f.trial) for f in confirmed for s in f.symptoms}
         unconfirmed = []
         for trial, attempts in self.tried().items():
@@ -190,7 +145,8 @@ class Exploration:
                     break
         return unconfirmed
 
-    def _findings(self) -> list[Finding]:
+    def confirmed(self) -> list[Finding]:
+        """Return a finding for each trial that has one."""
         min_sightings = 1 if self.is_replay else 2
         findings = []
         for trial, attempts in self.tried().items():
@@ -206,6 +162,6 @@ class Exploration:
 def _kinds(symptom_lists: Iterable[Sequence[Symptom]]) -> Counter[str]:
     """Count the attempts that had each kind of symptom."""
     kinds = Counter(kind for symptoms in symptom_lists for kind in {s.kind for s in symptoms})
-    # An attempt waits long enough to show these only after another one has not recovered promptly.
-    kinds.update(kinds.keys() & {STUCK, STALE})
+    # An attempt shows these only after another has suggested them, or with a control of its own.
+    kinds.update(kinds.keys() & {STUCK, STALE, STAMPEDED})
     return kinds

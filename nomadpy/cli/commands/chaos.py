@@ -22,7 +22,8 @@ NO_VERDICT = 3
     "split=web+db#0/db#1 partitions services or replicas into groups. With -preview, power-cut=TARGET "
     "kills it and discards its unsynced writes, and volume-full=TARGET fills its volumes.\n\n"
     "With -explore, it instead records the calls that each request makes on a preview, and repeats the request "
-    "while failing each call in each way. -replay repeats one of its findings.\n\n"
+    "while failing each call in each way. It also resends requests, races them, and fails their fallbacks. "
+    "-replay repeats one of its findings.\n\n"
     "A custom fault is a pair of shell commands: one starts it and one stops it. "
     "The stop command always runs, even if you press Ctrl-C or this command is killed.\n\n"
     f"If the cluster allows it, nodes can also inject {FORMS}.\n\n"
@@ -39,7 +40,7 @@ NO_VERDICT = 3
         Flag("preview", "Deploy a temporary copy of the Compose project, test it, and remove it."),
         Flag(
             "explore",
-            "On a preview, fail each call that the requests make, one at a time, and check the data afterward. "
+            "On a preview, fail each call that the requests make, resend and race the requests, and check the data afterward. "
             "This lowers the defaults of -timeout (10s), -settle (1.5s), -verify-timeout and -recovery-timeout (30s).",
         ),
         text(
@@ -59,7 +60,11 @@ NO_VERDICT = 3
             '"commands" accepts shell commands that do not use the preview\'s address. Can be repeated.',
             "destination",
         ),
-        many("header", "A header for every request. Can be repeated.", "name: value"),
+        many(
+            "header",
+            "A header for every request, which may contain $CHAOS_ID. Can be repeated.",
+            "name: value",
+        ),
         many("cookie", "A cookie for every request. Can be repeated.", "name=value"),
         many(
             "expect-body",
@@ -170,7 +175,8 @@ NO_VERDICT = 3
         text(
             "time-limit",
             "The duration of the run. Defaults to 10s longer than the schedule, or 1m without a schedule. "
-            "For a stack or job without -schedule, this draws overlapping faults from -seed.",
+            "For a stack or job without -schedule, this draws overlapping faults from -seed. "
+            "With -explore, it limits all trials. By default, only those other than single failures are limited, to 5m.",
             "duration",
         ),
         many(

@@ -15,6 +15,7 @@ from nomadpy.chaos.exploration import preparation, report
 from nomadpy.chaos.exploration.explorer import Explorer
 from nomadpy.chaos.exploration.trials import parse_spec
 from nomadpy.chaos.preparation import Options
+from nomadpy.chaos.services import Services
 from nomadpy.cli.commands.chaos_options import options_of, write_file
 from nomadpy.cli.commands.chaos_preview import temporary_preview
 from nomadpy.cli.core.command import Call
@@ -38,9 +39,16 @@ def run(call: Call, typed: Mapping[str, object]) -> int:
         if call.wants_data:
             cleanup.enter_context(contextlib.redirect_stdout(sys.stderr))
         services, redeploy = cleanup.enter_context(temporary_preview(call, options))
-        application = DeployedApplication(services, NewLogLines().tail, options.recovery_timeout_s)
-        explorer = preparation.new_explorer(options, application, redeploy)
-        cleanup.enter_context(application.expecting_failures())
+
+        def under_test(deployed: Services) -> DeployedApplication:
+            tail = NewLogLines().tail
+            application = DeployedApplication(deployed, tail, options.recovery_timeout_s)
+            cleanup.enter_context(application.expecting_failures())
+            return application
+
+        explorer = preparation.new_explorer(
+            options, under_test(services), lambda: under_test(redeploy())
+        )
         with watched_exploration(explorer, color=wants_color(call.options, sys.stderr)):
             _explore(explorer)
     exploration = explorer.exploration

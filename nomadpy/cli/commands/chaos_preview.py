@@ -33,10 +33,10 @@ PREVIEW_TTL_S = 4 * 3600
 
 
 class TemporaryPreview(NamedTuple):
-    """`redeploy` replaces it with an empty one of the same name, and raises CliError."""
+    """`redeploy` replaces it with an empty one and returns that one's services. It raises CliError."""
 
     services: Services
-    redeploy: Callable[[], None]
+    redeploy: Callable[[], Services]
 
 
 @contextlib.contextmanager
@@ -46,41 +46,49 @@ def temporary_preview(call: Call, options: Options) -> Iterator[TemporaryPreview
         raise UsageError("-dry-run cannot plan a -preview, which would have to be deployed first")
     if any(fault.own_timer for fault in options.faults.values()):
         raise UsageError("-preview takes no node faults, because they affect more than the copy")
-    branch = f"chaos-{SystemEntropy().uuid()[:8]}"
     sources = sources_of(call, application_files(call.options.many("f")), "")
     sandbox = _sandbox(call, options)
     sources = dataclasses.replace(sources, sandbox=sandbox)
-    stack = preview_stack(sources, branch)
+    branches: list[str] = []
     length_s = max([options.time_limit_s, *(step.end_s for step in options.steps)])
 
-    def deploy() -> None:
+    def deploy() -> Services:
+        branch = f"chaos-{SystemEntropy().uuid()[:8]}"
+        stack = preview_stack(sources, branch)
+        down = format_command(call.client.settings, "down", ["-v", "-preview", branch])
+        warn(f"Deploying a preview. If this command is killed, remove it with: {down}")
+        branches.append(branch)
         if deploy_preview(call, sources, branch, round(PREVIEW_TTL_S + length_s) * SECOND):
             raise CliError(
                 "The preview did not deploy, so no faults were started. If it needs something outside the project, add -allow-outside."
             )
+        return Services(call.client, stack, sandbox, original_stack(sources))
 
-    def redeploy() -> None:
-        remove_preview(call.client, stack, branch)
-        deploy()
+    def redeploy() -> Services:
+        # The servers delete a preview's volumes later, so only a new name is certain to start with empty ones.
+        remove_preview(call.client, preview_stack(sources, branches[-1]), branches[-1])
+        branches.pop()
+        return deploy()
 
-    down = format_command(call.client.settings, "down", ["-v", "-preview", branch])
-    warn(f"Deploying a preview. If this command is killed, remove it with: {down}")
     try:
-        deploy()
-        services = Services(call.client, stack, sandbox, original_stack(sources))
-        yield TemporaryPreview(services, redeploy)
+        yield TemporaryPreview(deploy(), redeploy)
     except CliError as error:
         # The rollout's own message says that it continues.
         if error.status == INTERRUPTED:
             raise CliError("Interrupted.", status=INTERRUPTED) from error
         raise
     finally:
-        warn("Removing the preview.")
-        try:
-            remove_preview(call.client, stack, branch)
-            warn(f'Preview "{stack}" is down.')
-        except CliError as error:
-            warn(f'{error}\nThe servers delete preview "{stack}" when it expires.')
+        for branch in branches:
+            _remove(call, preview_stack(sources, branch), branch)
+
+
+def _remove(call: Call, stack: str, branch: str) -> None:
+    warn("Removing the preview.")
+    try:
+        remove_preview(call.client, stack, branch)
+        warn(f'Preview "{stack}" is down.')
+    except CliError as error:
+        warn(f'{error}\nThe servers delete preview "{stack}" when it expires.')
 
 
 def _sandbox(call: Call, options: Options) -> Sandbox:

@@ -1,7 +1,7 @@
 """Relay one TCP connection, split its bytes into exchanges, and apply a failure to one of them.
 
 An exchange is the bytes in one direction, followed by those in the other. Apart from an HTTP status, each failure only
-resets, closes or stalls the connection. A network can do that at any byte, so it is realistic even for an unknown protocol.
+resets, closes, delays or stalls the connection. A network can do that at any byte, so it is realistic even for an unknown protocol.
 """
 
 import asyncio
@@ -11,8 +11,12 @@ import struct
 from collections.abc import Callable
 from http import HTTPStatus
 
+from msgspec.structs import replace
+
 from nomadpy.faults.relay import protocols
 from nomadpy.faults.relay.messages import (
+    DELAY_CALL,
+    DELAY_REPLY,
     DROP,
     HOLD,
     LOSE_REPLY,
@@ -64,7 +68,7 @@ class Connection:
         return self._failure in (HOLD, NO_REPLY)
 
     async def run(self) -> None:
-        """Return when the connection has ended. Unless that was orderly, closing the caller's socket resets it."""
+        """Return when the connection has ended. Unless that was orderly, closing either socket resets it."""
         is_orderly = False
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -78,6 +82,7 @@ class Connection:
         finally:
             if not is_orderly:
                 reset_on_close(self._caller)
+                reset_on_close(self._callee)
 
     async def _pass_requests(self) -> None:
         try:
@@ -88,6 +93,9 @@ class Connection:
                     raise ConnectionResetError
                 if self._failure in STATUSES:
                     await self._respond_with(int(self._failure))
+                if self._failure == DELAY_CALL:
+                    await self._delay()
+                    self._require_waiting_caller()
                 if self._failure == HOLD:
                     self._update(failure=HOLD)
                 else:
@@ -123,7 +131,8 @@ class Connection:
             # A worker commits after every poll, but only one of those transactions is the request's.
             if label.endswith("COMMIT") and self._transaction_window == window.number:
                 has_id = True
-            self._exchange = window.add(self._new_exchange(label, request_has_id=has_id))
+            exchange = self._new_exchange(label, request_has_id=has_id)
+            self._exchange = window.add(replace(exchange, watched=window.watched_in(data)))
             self._failure = window.failure_for(self._exchange, "request")
         if label.endswith(("COMMIT", "ROLLBACK")):
             self._transaction_window = -1
@@ -140,6 +149,8 @@ class Connection:
                 if self._failure == NO_REPLY:
                     self._update(failure=NO_REPLY)
                     continue
+                if self._failure == DELAY_REPLY:
+                    await self._delay()
             await self._loop.sock_sendall(self._caller, data)
         if not self.is_held:
             self._caller.shutdown(socket.SHUT_WR)
@@ -148,8 +159,10 @@ class Connection:
         window, exchange = self._window(), self._exchange
         if exchange is None:
             return
+        if not exchange.is_answered and protocols.is_http_error(data):
+            exchange = self._exchange = window.update(exchange, is_error=True)
         if not window.has_id(data):
-            self._update(is_answered=True)
+            self._update(is_answered=True, watched=exchange.watched or window.watched_in(data))
             return
         if exchange.window != window.number:
             # A blocking read or a subscription from before the window has delivered the request.
@@ -157,9 +170,26 @@ class Connection:
         self._transaction_window = window.number
         if exchange.id_reply_ns:
             return
-        self._exchange = window.update(exchange, is_answered=True, id_reply_ns=_CLOCK.now_ns())
+        watched = exchange.watched or window.watched_in(data)
+        self._exchange = window.update(
+            exchange, is_answered=True, id_reply_ns=_CLOCK.now_ns(), watched=watched
+        )
         if not self._failure:
             self._failure = window.failure_for(self._exchange, "reply")
+
+    async def _delay(self) -> None:
+        """Wait for the release. The other direction keeps flowing, because requests can share a connection."""
+        window = self._window()
+        self._update(failure=self._failure)
+        self._failure = ""
+        if self._exchange is not None and self._exchange.window == window.number:
+            await window.released.wait()
+
+    def _require_waiting_caller(self) -> None:
+        """Raise OSError if the caller has closed the connection, so that an abandoned call never takes effect."""
+        with contextlib.suppress(BlockingIOError):
+            if not self._caller.recv(1, socket.MSG_PEEK):
+                raise ConnectionResetError
 
     async def _cut_reply(self, data: bytes) -> None:
         """Let the callee finish first, so that the call has had its whole effect."""

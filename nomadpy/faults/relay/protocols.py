@@ -20,6 +20,7 @@ _MAX_LABEL = 80
 _MAX_STATEMENTS = 1000
 _SCANNED_BYTES = 4096
 _REQUEST_LINE = re.compile(rb"([A-Z]{3,7}) (?:https?://[^/ ]*+)?+([^ ?]*+)\S*+ HTTP/1\.[01]\r\n")
+_ERROR_STATUS = re.compile(rb"HTTP/1\.[01] (?:5\d\d|429)")
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d{1,15})", re.IGNORECASE)
 _PATH_WORD = re.compile(r"[A-Za-z_.]?[a-z_.-]{0,24}(?:[A-Z][a-z]{2,16}){0,4}|v\d{1,2}")
 _SQL_NOISE = re.compile(r"/\*.*?\*/|--[^\n]*|'(?:[^'\\]|\\.)*(?:'|$)", re.DOTALL)
@@ -292,6 +293,11 @@ def upgraded(protocol: Protocol, data: bytes) -> Protocol:
     if not is_hello or isinstance(protocol, _Tls | _Http2):
         return protocol
     return _Tls(start)
+
+
+def is_http_error(reply: bytes) -> bool:
+    """Return whether a reply begins with a status that reports the callee's own failure."""
+    return bool(_ERROR_STATUS.match(reply))
 
 
 def _http_label(method: str, path: str) -> str:

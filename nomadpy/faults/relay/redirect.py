@@ -16,11 +16,14 @@ from nomadpy.runtime.files.presence import exists
 QUEUE = 0x6E72
 """Below the numbers of the network faults. Only one process can read a queue, so a namespace has one relay."""
 REDIRECT_MARK = 0x6E720000
+REFUSED_MARK = 0x6E720001
+UNREACHABLE_MARK = 0x6E720002
 OWN_MARK = 0x6E730000
 """The mark of the relay's own connections. The node's proxy marks its connections too, and neither are redirected."""
 _TAG = "nomadpy-relay"
 _DNS_PORT = 53
 _SO_ORIGINAL_DST = 80
+_CONNECTING = "02"
 _LISTENING = "0A"
 
 
@@ -31,7 +34,13 @@ def rules_for(ip_version: int, port: int) -> dict[str, list[str]]:
         destinations.append(f"-d {REDIRECTED_PREFIX}0.0/16")
     new_connection = f"-p tcp --syn ! --dport {_DNS_PORT} -m mark --mark 0"
     queue = f"-j NFQUEUE --queue-num {QUEUE} --queue-bypass"
+    unreachable = "icmp-host-unreachable" if ip_version == 4 else "icmp6-addr-unreachable"
+    rejections = {REFUSED_MARK: "tcp-reset", UNREACHABLE_MARK: unreachable}
     return {
+        "filter": [
+            f"OUTPUT -p tcp --syn -m mark --mark {mark} -j REJECT --reject-with {response}"
+            for mark, response in rejections.items()
+        ],
         "mangle": [f"OUTPUT {match} {new_connection} {queue}" for match in destinations],
         "nat": [f"OUTPUT -p tcp -m mark --mark {REDIRECT_MARK} -j REDIRECT --to-ports {port}"],
     }
@@ -44,7 +53,7 @@ def install(ip_version: int, port: int) -> None:
 
 def remove(ip_version: int) -> None:
     """Remove the rules. Raises OSError."""
-    replace_rules(ip_version, _TAG, {"mangle": [], "nat": []})
+    replace_rules(ip_version, _TAG, {"mangle": [], "nat": [], "filter": []})
 
 
 def original_destination(connection: socket.socket) -> tuple[str, int]:
@@ -77,7 +86,16 @@ def _is_elsewhere(connection: TcpSocket) -> bool:
 
 def listening_ports() -> set[int]:
     """Return the TCP ports on which the namespace listens."""
+    return _local_ports(_LISTENING)
+
+
+def connecting_ports() -> set[int]:
+    """Return the local ports of the connections that are waiting for their handshake."""
+    return _local_ports(_CONNECTING)
+
+
+def _local_ports(state: str) -> set[int]:
     tables = (Path("/proc/self/net", name) for name in ("tcp", "tcp6"))
     lines = (line for table in tables if exists(table) for line in table.read_text().splitlines())
     rows = (line.split() for line in lines)
-    return {int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == _LISTENING}
+    return {int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == state}

@@ -14,10 +14,11 @@ from nomadpy.chaos.exploration import report
 from nomadpy.chaos.exploration.attempts import HANG, LOST, Attempt, Recording, Symptom, storm
 from nomadpy.chaos.exploration.calls import Call, Sighting, markers_of, repeatable, steps_of
 from nomadpy.chaos.exploration.diagram import MAX_ROWS, diagram
+from nomadpy.chaos.exploration.execution.runner import Runner
+from nomadpy.chaos.exploration.execution.sender import Sender
 from nomadpy.chaos.exploration.preparation import replay_words
 from nomadpy.chaos.exploration.requests import Request
 from nomadpy.chaos.exploration.results import Exploration
-from nomadpy.chaos.exploration.runner import Runner
 from nomadpy.chaos.exploration.trials import Trial, parse_spec, plan_trials
 from nomadpy.chaos.exploration.violations import Violations
 from nomadpy.faults.relay import protocols
@@ -56,9 +57,9 @@ def test_a_poll_belongs_to_a_request_only_from_when_its_reply_has_the_id():
 def test_the_acknowledgment_of_an_earlier_job_does_not_take_the_failure(caller, expected):
     delivery, ack = seen(POLL, id_reply_ns=1), seen(Call(caller, "queue", "POST /ack"), 1)
     recording = Recording(Request("POST /signup", None), steps(delivery, ack))
-    runner = Runner(Mock(addresses_like=lambda address, _: frozenset([address])), Mock(), 1)
-    rule = runner._rule(recording, Trial("POST /signup", "drop", recording.steps[-1]))
-    window = Window(Begin(window=1, rule=rule), lambda _: None)
+    sender = Sender(Mock(addresses_like=lambda address, _: frozenset([address])), Mock(), 1)
+    _, rule = sender.rule(recording, "drop", recording.steps[-1])
+    window = Window(Begin(window=1, rules=(rule,)), lambda _: None)
     before = window.failure_for(ack.exchange, "request")
     window.add(delivery.exchange)
     assert [before, window.failure_for(ack.exchange, "request")] == expected
@@ -198,7 +199,7 @@ async def test_a_caller_that_responds_but_keeps_its_connection_has_a_timeout(
         sending.set_result("status 503")
         return condition()
 
-    runner = Runner(Mock(), Mock(sightings=sightings, wait_for=wait_for), 10)
+    runner = Runner(Sender(Mock(), Mock(sightings=sightings, wait_for=wait_for), 10), {})
     attempt = Attempt(None)
     await runner._watch_stalled_call(recording, attempt, sending)
     assert attempt.symptoms[0].text.endswith(verdict) if verdict else attempt.symptoms == []
@@ -211,7 +212,7 @@ def blamed(outputs, noise=()):
     attempts = range(1, len(outputs) + 1)
     for attempt, output in zip(attempts, outputs, strict=True):
         violations.update(output, attempt, {1000 + number: number for number in attempts})
-    return [attempt for attempt in attempts if violations.diagnosis(attempt)]
+    return [attempt for attempt in attempts if violations.diagnoses(attempt)]
 
 
 @pytest.mark.parametrize(
@@ -244,7 +245,7 @@ def test_a_count_is_quoted_as_it_was_after_the_attempt():
     violations = Violations()
     for attempt in (1, 2, 3):
         violations.update(f"{attempt} bad", attempt, {})
-    assert violations.diagnosis(2) == "2 bad"
+    assert violations.diagnoses(2) == ["2 bad"]
 
 
 def test_a_time_in_the_output_counts_as_changed_even_if_its_fraction_goes_down():

@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from nomadpy.chaos.exploration import explorer, judge, report
+from nomadpy.api_client.errors import CliError
+from nomadpy.chaos.exploration import agenda, explorer, judge, report
 from nomadpy.chaos.exploration.attempts import Attempt, Recording
 from nomadpy.chaos.exploration.calls import Call, Sighting, steps_of
 from nomadpy.chaos.exploration.requests import Request
@@ -22,20 +23,21 @@ def now():
 
 
 class Model:
-    """Stands for the runner and the invariant. Each of the `bugs` damages the request whose call fails in that way."""
+    """Stands for the recorder, the runner, the recovery and the invariant. Each of the `bugs` damages the request whose call fails in that way."""
 
-    background = ()
     takes_id = False
 
     def __init__(self, *bugs, breaker_s=0, shown=slice(None)):
         self.bugs = bugs
         self.breaker_s = breaker_s
         self.shown = shown
-        self.sightings = {}
+        self.deployments = 0
+        self.crashes = {}
         self.ids = itertools.count(10**15)
         self.redeploy()
 
     def redeploy(self):
+        self.deployments += 1
         self.sent = []
         self.damaged = []
         self.open_until_s = 0
@@ -47,12 +49,17 @@ class Model:
         if failure in self.bugs:
             self.damaged.append(self.sent[-1])
 
-    async def report(self):
-        lines = [f"ticket {number} is wrong" for number in self.damaged[self.shown]]
-        return "status 500" if lines else "", "\n".join(lines)
+    def new_crashes(self):
+        crashes = self.crashes
+        self.crashes = {}
+        return crashes
 
-    async def violation(self, request_id):
-        return "the ticket is wrong" if request_id in self.damaged else ""
+    def lines(self):
+        return [f"ticket {number} is wrong" for number in self.damaged[self.shown]]
+
+    async def report(self, request_id=None):
+        lines = [line for line in self.lines() if str(request_id or "") in line]
+        return "status 500" if lines else "", "\n".join(lines)
 
     async def send(self, _request, attempt):
         self.sent.append(next(self.ids))
@@ -62,6 +69,12 @@ class Model:
 
     async def watch_idle(self, _for_s):
         pass
+
+    async def warm_up(self, request, attempt, _timeout_s):
+        await self.send(request, attempt)
+
+    async def record_after_others(self, *_):
+        return []
 
     async def record(self, request, attempt, _quiet_s):
         await self.send(request, attempt)
@@ -81,7 +94,7 @@ class Model:
         attempt = Attempt(trial, is_injected=now() >= self.open_until_s)
         await self.send(recording.request, attempt)
         if attempt.is_injected:
-            self.fail(trial.failure)
+            self.fail(trial.cell[1])
             self.open_until_s = now() + self.breaker_s
         return attempt
 
@@ -92,7 +105,8 @@ class Model:
 @pytest.fixture
 def explore(monkeypatch):
     """Return a function that explores a model, and returns the exit code, the accused failures and the exploration."""
-    relays = AsyncMock(listeners={}, losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
+    relays = AsyncMock(losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
+    relays.listeners.return_value = []
     monkeypatch.setattr(explorer, "Relays", lambda _: relays)
     monkeypatch.setattr(
         asyncio, "to_thread", AsyncMock(side_effect=lambda call, *args: call(*args))
@@ -100,9 +114,9 @@ def explore(monkeypatch):
     for module in (explorer, judge):
         monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
 
-    async def run(model, *replays, ledger=None):
-        relays.sightings = model.sightings
-        monkeypatch.setattr(explorer, "Runner", lambda *_: model)
+    async def run(model, *replays, ledger=None, time_limit_s=0):
+        for part in ("Recorder", "Runner", "Recovery"):
+            monkeypatch.setattr(explorer, part, lambda *_: model)
         scope = explorer.Scope(
             requests=[Request("POST /reserve", None)],
             settings=SimpleNamespace(
@@ -112,13 +126,14 @@ def explore(monkeypatch):
             timeout_s=10,
             settle_s=1.5,
             patience_s=30,
+            time_limit_s=time_limit_s,
         )
-        preview = Mock(redeploy=model.redeploy, restart=model.restart, volume_obstacles=dict)
+        preview = Mock(new_crashes=model.new_crashes, restart=model.restart, volume_obstacles=dict)
         preview.await_health.return_value = ""
-        subject = explorer.Explorer(scope, preview)
+        subject = explorer.Explorer(scope, preview, lambda: model.redeploy() or scope)
         await subject.run()
         exploration = subject.exploration
-        accused = {t.failure for f in exploration.findings() for t in (f.trial, *f.similar)}
+        accused = {t.cell[1] for f in exploration.findings() for t in (f.trial, *f.similar)}
         return report.judged(exploration)[0], accused, exploration
 
     return run
@@ -141,7 +156,7 @@ async def test_a_run_does_not_pass_if_the_application_stops_making_a_call(explor
     started_s = now()
     status, _, exploration = await explore(Model("429", breaker_s=3600))
     assert (status, len(exploration.tried())) == (2, 1)
-    assert now() - started_s < 4 * RECOVERY_S
+    assert now() - started_s < 6 * RECOVERY_S
 
 
 @pytest.mark.parametrize("limit", [2, 3, 4, 5, 100])
@@ -201,12 +216,128 @@ async def test_damage_that_only_the_next_request_repairs_is_a_finding(
     assert not exploration.unconfirmed()
 
 
-async def test_a_call_that_only_a_cache_miss_makes_is_listed_as_not_tried(explore):
-    model = Model()
-    for call in (PRINT, Call("web", "store", "GET /users")):
-        model.sightings[call] = Sighting(call, "alloc", None)
-    _, _, exploration = await explore(model)
-    assert [omission.subject for omission in exploration.untried()] == ["web/store GET /users"]
+class Missing(Model):
+    """Only the first request of a deployment makes the call."""
+
+    async def record(self, request, attempt, quiet_s):
+        recording = await super().record(request, attempt, quiet_s)
+        return Recording(request, misses=recording.steps)
+
+    async def run(self, recording, trial, **options):
+        self.open_until_s = float("inf") if self.sent and trial.step else 0
+        return await super().run(recording, trial, **options)
+
+
+async def test_a_call_that_only_an_empty_cache_causes_is_failed_on_a_new_preview(explore):
+    status, accused, exploration = await explore(Missing("repeat"))
+    assert (status, accused) == (1, {"repeat"})
+    assert "cache miss" in {o.failures: o.reason for o in exploration.untried()}["drop",]
+    assert (await explore(Missing("repeat"), "repeat"))[0] == 1
+    assert (await explore(Missing()))[0] == 0
+
+
+class Crashing(Model):
+    """The servers report a crash `lag_s` after the failure that caused it."""
+
+    def __init__(self, *bugs, lag_s=0):
+        super().__init__(*bugs)
+        self.lag_s = lag_s
+
+    def fail(self, failure):
+        if failure in self.bugs:
+            crash = {"web": "exited with code 1"}
+            asyncio.get_running_loop().call_later(self.lag_s, lambda: self.crashes.update(crash))
+
+
+@pytest.mark.parametrize("lag_s", [0, 1.8])
+async def test_a_crash_is_a_finding_although_the_service_recovers(explore, lag_s):
+    status, accused, exploration = await explore(Crashing("503", lag_s=lag_s))
+    assert (status, accused) == (1, {"503"})
+    assert exploration.findings()[0].sentence == (
+        "When POST /print returned 503, web crashed: it exited with code 1."
+    )
+
+
+class Counting(Model):
+    """Its invariant stops at the first kind of problem, and has numbers that change with every request."""
+
+    def redeploy(self):
+        super().redeploy()
+        self.lost = 0
+
+    def fail(self, failure):
+        super().fail(failure)
+        self.lost += failure in ("lose-reply", "delay-reply")
+
+    def lines(self):
+        total = len(self.sent)
+        return [f"counted {total - self.lost}, but sold {total}"] if self.lost else super().lines()
+
+
+async def test_a_bug_is_found_behind_one_at_which_the_invariant_stops(explore):
+    model = Counting("429")
+    _, accused, exploration = await explore(model)
+    assert (accused, exploration.unconfirmed()) == ({"lose-reply", "delay-reply", "429"}, [])
+    assert model.deployments <= 3
+
+
+async def test_an_invariant_with_an_id_that_also_checks_a_total_blames_no_later_failure(explore):
+    class Shared(Counting):
+        takes_id = True
+
+        async def report(self, _request_id=None):
+            return await super().report()
+
+    _, accused, exploration = await explore(Shared())
+    assert (accused, exploration.unconfirmed()) == ({"lose-reply", "delay-reply"}, [])
+
+
+async def test_an_invariant_that_times_out_blames_nothing(explore):
+    class Overloaded(Model):
+        async def report(self, request_id=None):
+            return ("timeout", "") if len(self.sent) > 6 else await super().report(request_id)
+
+    with pytest.raises(CliError, match="-invariant timed out every time, so there is no verdict"):
+        await explore(Overloaded())
+
+
+async def test_a_worker_that_is_catching_up_gets_more_time(explore):
+    class Backlogged(Model):
+        """From the tenth request on, it stores one write every five seconds."""
+
+        began_s = None
+
+        async def send(self, request, attempt):
+            await super().send(request, attempt)
+            attempt.acknowledged.add(self.sent[-1])
+
+        async def stored(self):
+            if len(self.sent) < 10:
+                return self.sent
+            self.began_s = self.began_s or now()
+            return self.sent[: 9 + int((now() - self.began_s) / 5)]
+
+    model = Backlogged()
+    assert (await explore(model, ledger=model))[:2] == (0, set())
+
+
+async def test_a_resend_is_judged_only_by_an_invariant_or_an_idempotency_key(explore):
+    assert (await explore(Model("resend", "delay-reply+resend")))[:2] == (1, {"resend"})
+    model = Cached(ttl_s=0)
+    _, _, exploration = await explore(model, ledger=model)
+    assert not any(trial.resends for trial in exploration.tried())
+
+
+async def test_a_verdict_needs_time_for_the_single_failures_but_not_for_combinations(
+    explore, monkeypatch
+):
+    status, _, exploration = await explore(Model(), time_limit_s=3)
+    assert (status, [trial.failure for trial in exploration.tried()]) == (3, ["drop", "lose-reply"])
+    monkeypatch.setattr(agenda, "COMBINATIONS_S", 1)
+    status, _, exploration = await explore(Model())
+    assert status == 0
+    assert report.judged(exploration)[1].endswith("The time limit left out 5 more.")
+    assert "delay-reply+resend" in "".join(report.closing_sections(exploration)["Not tried"])
 
 
 async def test_erased_records_are_blamed_correctly_while_a_worker_lags(explore):
@@ -221,10 +352,10 @@ async def test_erased_records_are_blamed_correctly_while_a_worker_lags(explore):
             await super().send(request, attempt)
             self.done_s = now() + 0.5
 
-        async def violation(self, request_id):
+        async def report(self, request_id=None):
             if request_id == self.sent[-1] and now() < self.done_s:
-                return "the ticket is missing"
-            return await super().violation(request_id)
+                return "status 500", "the ticket is missing"
+            return await super().report(request_id)
 
     _, accused, exploration = await explore(Lagging())
     assert (accused, exploration.unconfirmed()) == ({"503"}, [])
@@ -260,9 +391,15 @@ RESETS = ("drop", "lose-reply", "no-reply", "repeat")
 
 async def test_no_failure_that_needed_a_restart_is_called_handled(explore):
     status, _, exploration = await explore(Pooled(*RESETS, size=1))
-    ((_, _, marks),) = report.coverage_rows(exploration)
-    assert (status, marks) == (1, "drop! lose-reply? short-reply no-reply? 500 503 429 repeat!")
-    assert report.junit(exploration).count(">handled<") == 4
+    marks = report.coverage_rows(exploration)[0][2].split()
+    assert status == 1
+    assert [mark for mark in marks if mark[-1] in "!?"] == [
+        "drop!",
+        "lose-reply?",
+        "repeat!",
+        "no-reply?",
+    ]
+    assert report.junit(exploration).count(">handled<") == len(exploration.tried()) - 4
     assert f"lose-reply={PRINT}" in report.as_json(exploration)["Notes"][0]
     assert not any("leaked" in finding.sentence for finding in exploration.findings())
 

@@ -1,11 +1,9 @@
-"""`chaos -explore` and `-replay` on real previews. NOMADPY_CHAOS_RUNS repeats the explorations of the order system."""
+"""`chaos -explore` and `-replay` on real previews. NOMADPY_CHAOS_RUNS repeats the explorations of the larger applications."""
 
-import json
 import os
 import re
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -14,12 +12,12 @@ from tests.chaos.conftest import HOST_PYTHON
 from tests.support.compose_site import App
 from tests.support.docker_daemon import IMAGE
 from tests.support.docs.doc_blocks import ROOT
-from tests.support.faults.order_project import order_project, unpack_debian
+from tests.support.faults.exploring import RUNS, explore, timed_exploration
+from tests.support.faults.order_project import node_project, order_project, race_project
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
-RUNS = range(int(os.environ.get("NOMADPY_CHAOS_RUNS", "1")))
 ORDERS = ("-probe=POST /orders?$CHAOS_ID", "-invariant=GET /audit")
 BUGS = {
     "no-idempotency-key": ("lose-reply=payments/bank POST /charges", "was charged twice"),
@@ -31,6 +29,13 @@ BUGS = {
     "short-reply": ("short-reply=orders/warehouse GET /price", "was charged the wrong amount"),
     "retry-storm": ("repeat=orders/warehouse GET /price", "web and orders both retry"),
     "swallowed-disk-error": ("volume-full=receipts", "was not receipted"),
+}
+RACES = {
+    "lost-update": ("delay-reply=web/db SELECT stock + send=POST /orders", "the stock is"),
+    "check-then-act": ("delay-reply=web/db SELECT coupons + resend", "was redeemed twice"),
+    "late-reply": ("delay-reply=web/db SELECT banners + send=POST /banner", "out of date"),
+    "wrong-fallback": ("drop=web/pricing GET /price + drop=web/redis GET", "the wrong price"),
+    "stampede": ("stampede=web/db SELECT banners", "cache stampede"),
 }
 
 
@@ -58,11 +63,6 @@ def checkout(site, directory, *edits):
     return app
 
 
-def explore(app, *flags, status):
-    printed = app.cli("chaos", "-json", *flags, status=status)
-    return json.JSONDecoder().raw_decode(printed[printed.index("\n{") + 1 :])[0]
-
-
 def relays(site):
     """Return the PIDs of the relays that the site's agent started."""
     commands = {path.parent: path for path in Path("/proc").glob("[0-9]*/cmdline")}
@@ -86,7 +86,7 @@ def test_the_double_charge_is_found_and_nothing_is_left(site, tmp_path):
     assert finding["Summary"].startswith(
         "When the reply to POST /charge was lost, shop sent it again"
     )
-    assert len(result["Tried"]) == 8
+    assert "resend=POST /orders" in finding["Similar"]
     assert not relays(site)
     assert not site.api.get("/v1/jobs", prefix="double")
 
@@ -132,7 +132,12 @@ def test_an_invariant_that_names_no_order_blames_the_same_failures(site, tmp_pat
     app = checkout(site, tmp_path / "anonymous", ("(500, problems)", audit))
     result = explore(app, "-explore", *ORDERS, "-verify-timeout=2s", status=1)
     specs = {spec for f in result["Findings"] for spec in (f["Replay"], *f["Similar"])}
-    assert {spec.partition("=")[0] for spec in specs} == {"lose-reply", "short-reply", "no-reply"}
+    assert {spec.partition("=")[0] for spec in specs} == {
+        "lose-reply",
+        "short-reply",
+        "no-reply",
+        "resend",
+    }
     assert not result["Unconfirmed"]
 
 
@@ -193,7 +198,7 @@ def test_an_exploration_continues_after_its_relays_are_killed(site, tmp_path):
             os.kill(pid, signal.SIGKILL)
         printed = command.stdout.read()
         assert command.wait() == 0, printed
-    assert 'Tried 8 failures of 1 call, and found no problem."' in printed
+    assert 'failures of 1 call, and found no problem."' in printed
 
 
 @pytest.mark.long
@@ -209,42 +214,55 @@ def test_an_exploration_continues_after_its_agent_is_killed_and_leaves_nothing(s
         site.host.start()
         printed = command.stdout.read()
         assert command.wait() == 0, printed
-    assert 'Tried 8 failures of 1 call, and found no problem."' in printed
+    assert 'failures of 1 call, and found no problem."' in printed
     assert not any(path.exists() for path in orphans)
     assert not relays(site)
     assert not site.api.get("/v1/jobs", prefix="restarted")
 
 
-@pytest.fixture(scope="module")
-def debian(tmp_path_factory):
-    return unpack_debian(tmp_path_factory.mktemp("debian"))
-
-
-def explore_orders(app, status):
-    started_s = time.monotonic()
-    result = explore(app, "-explore", status=status)
-    print(f"{result['Verdict']} It took {time.monotonic() - started_s:.0f}s.")
-    return result
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("run", RUNS)
 def test_one_command_finds_nine_planted_bugs(site, tmp_path, debian, run):
-    findings = explore_orders(order_project(site, tmp_path / f"bugs{run}", debian, BUGS), 1)[
-        "Findings"
-    ]
+    findings = timed_exploration(
+        order_project(site, tmp_path / f"bugs{run}", debian, BUGS), status=1
+    )["Findings"]
     for bug, (spec, text) in BUGS.items():
         assert any(spec in f["Replay"] and text in f["Summary"] for f in findings), bug
     for finding in findings:
         call = finding["Replay"].partition("=")[2]
         is_planted = any(spec.endswith(f"={call}") for spec, _ in BUGS.values())
         # The early acknowledgment also loses a job if its own reply is lost.
-        assert is_planted or call == "worker/redis LREM", finding["Summary"]
+        is_planted = is_planted or call == "worker/redis LREM"
+        # Without a key, a resend that overlaps the charge repeats it.
+        is_race = call.endswith("+ resend") and "charged twice" in finding["Summary"]
+        assert is_planted or is_race, finding["Summary"]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("run", RUNS)
-def test_the_correct_build_has_no_finding(site, tmp_path, debian, run):
-    result = explore_orders(order_project(site, tmp_path / f"correct{run}", debian), 0)
-    assert (result["Findings"], result["Unconfirmed"]) == ([], [])
-    assert len(result["Tried"]) > 80
+def test_one_command_finds_five_bugs_that_need_two_things(site, tmp_path, debian, run):
+    app = race_project(site, tmp_path / f"races{run}", debian, RACES)
+    findings = [f for f in timed_exploration(app, status=1)["Findings"] if f["Kinds"] != ["hang"]]
+    assert {f["Replay"] for f in findings} == {spec for spec, _ in RACES.values()}
+    for spec, text in RACES.values():
+        assert any(spec == f["Replay"] and text in f["Summary"] for f in findings), spec
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("run", RUNS)
+@pytest.mark.parametrize("bug", RACES)
+def test_a_race_replays_with_a_diagram_of_both_requests(site, tmp_path, debian, bug, run):
+    spec, text = RACES[bug]
+    app = race_project(site, tmp_path / f"{bug}{run}", debian, RACES)
+    (finding,) = explore(app, f"-replay={spec}", "-verify-timeout=3s", status=1)["Findings"]
+    assert text in finding["Summary"]
+    requests = [line for line in finding["Diagram"] if line.startswith("|--")]
+    assert len(requests) == (1 if bug == "wrong-fallback" else 2)
+
+
+@pytest.mark.long
+def test_a_crash_is_a_finding(site, tmp_path, debian):
+    app = node_project(site, tmp_path / "crash", debian, ["crash"])
+    findings = [f for f in timed_exploration(app, status=1)["Findings"] if not f["Warning"]]
+    assert [finding["Kinds"] for finding in findings] == [["crash"]]
+    assert "web crashed: it exited with code 1" in findings[0]["Summary"]

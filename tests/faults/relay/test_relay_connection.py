@@ -50,7 +50,7 @@ class Link:
             addresses=frozenset([host]), port=port, label=label, failures=failures, **selection
         )
         self.exchanges.clear()
-        begin = Begin(window=number, markers=(b"order-7",), rule=rule)
+        begin = Begin(window=number, markers=(b"order-7",), rules=(rule,))
         self.window = Window(begin, lambda seen: self.exchanges.update({seen.number: seen}))
 
     def client(self, tls=None):
@@ -151,6 +151,36 @@ async def test_a_stalled_call_is_abandoned_when_its_caller_gives_up(failure, rec
         await link.relaying
         assert link.exchanges[1].is_abandoned
         assert link.server.received == received
+
+
+@pytest.mark.parametrize(
+    ("delay", "order"),
+    [("delay-call", [b"second", b"first"]), ("delay-reply", [b"first", b"second"])],
+)
+async def test_a_delayed_call_completes_after_another_once_it_is_released(delay, order):
+    async with relayed() as link:
+        link.begin(delay)
+        with link.client() as first, link.client() as second:
+            sending = asyncio.ensure_future(post(first, b"first"))
+            while not any(seen.failure for seen in link.exchanges.values()):
+                await asyncio.sleep(0.01)
+            assert (await post(second, b"second"))[:2] == (200, REPLY)
+            assert not sending.done()
+            link.window.released.set()
+            assert (await sending)[:2] == (200, REPLY)
+        assert link.server.received == order
+
+
+async def test_a_delayed_call_never_arrives_if_its_caller_has_given_up():
+    async with relayed() as link:
+        link.begin("delay-call")
+        with link.client() as client:
+            client.request("POST", "/charge", b"order-7")
+            while not any(seen.failure for seen in link.exchanges.values()):
+                await asyncio.sleep(0.01)
+        link.window.released.set()
+        await link.relaying
+        assert link.server.received == []
 
 
 async def test_a_rule_can_require_the_id_in_the_call_or_in_its_reply():

@@ -2,7 +2,7 @@
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from nomadpy.api_client import faults
 from nomadpy.api_client.client import Client, escaped
@@ -12,6 +12,7 @@ from nomadpy.chaos.application import DeployedApplication
 from nomadpy.chaos.sandbox import NO_PREVIEW_DISKS
 from nomadpy.chaos.services import Service, allocations, is_running
 from nomadpy.models.allocations.allocation import AllocationListStub
+from nomadpy.models.allocations.task_failure import last_failure
 from nomadpy.models.faults import LONGEST_S, VOLUME_FULL, JobAddress, ServiceFaultSpec
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
@@ -25,23 +26,39 @@ _CLOCK = SystemClock()
 class Preview:
     """Its methods block, apart from the two that look up addresses, and raise CliError.
 
-    outside: the host name of each outside address that has one. redeploy: replaces the preview with an empty one.
-    halt: ends any wait when it is set.
+    outside: the host name of each outside address that has one. halt: ends any wait when it is set.
     """
 
-    def __init__(
-        self,
-        application: DeployedApplication,
-        outside: Mapping[str, str],
-        redeploy: Callable[[], object],
-    ) -> None:
+    def __init__(self, application: DeployedApplication, outside: Mapping[str, str]) -> None:
+        self._outside = dict(outside)
+        self._known_exits: set[tuple[str, str, int]] = set()
+        self.client = application.services.client
+        self.halt = threading.Event()
+        self.switch_to(application)
+
+    def switch_to(self, application: DeployedApplication) -> None:
+        """Use another deployment of the same project from now on."""
         self._application = application
         self._services = application.services.by_name
-        self._outside = dict(outside)
         self._names: dict[tuple[str, int], str] = {}
-        self.client = application.services.client
-        self.redeploy = redeploy
-        self.halt = threading.Event()
+
+    def new_crashes(self) -> dict[str, str]:
+        """Return each service whose process has failed since the last call, and how, such as "exited with code 1"."""
+        names = {service.job.id: name for name, service in self._services.items()}
+        query = {"filter": " or ".join(f'JobID == "{job_id}"' for job_id in names)}
+        with self._connection() as client:
+            rows = client.get("/v1/allocations", query, doing="listing allocations")
+        crashes = {}
+        for alloc in views(AllocationListStub, rows):
+            for task, state in (alloc.task_states or {}).items():
+                failure = last_failure(state)
+                if failure is None or (alloc.id, task, failure.time_ns) in self._known_exits:
+                    continue
+                self._known_exits.add((alloc.id, task, failure.time_ns))
+                # A worker may exit on purpose after a number of jobs.
+                if failure.ran and not failure.text.startswith("exited with code 0"):
+                    crashes[names[alloc.job_id]] = failure.text
+        return crashes
 
     def refresh(self) -> dict[str, str]:
         """Read the services' addresses again, and return the service of each running allocation that has a network."""

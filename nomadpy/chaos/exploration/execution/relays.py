@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -10,28 +12,44 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.websocket import Closed, WebSocket
-from nomadpy.chaos.exploration.calls import Call, Sighting
-from nomadpy.chaos.exploration.preview import Preview
-from nomadpy.faults.relay.messages import Begin, Begun, Event, Exchange, Ready, Rule
+from nomadpy.chaos.exploration.calls import ALONE, RELEASED, Call, Sighting
+from nomadpy.chaos.exploration.execution.preview import Preview
+from nomadpy.faults.relay.messages import (
+    Begin,
+    Confirmed,
+    Event,
+    Exchange,
+    Flush,
+    Order,
+    Ready,
+    Release,
+    Rule,
+)
+from nomadpy.runtime.clock import SystemClock
+from nomadpy.runtime.units import SECOND
 
 _START_S = 30.0
 _CONFIRM_S = 10.0
 _REATTACH_S = 60.0
 _RETRY_S = 1.0
+_CLOCK_SAMPLES = 32
+_CLOCK = SystemClock()
 _DECODER = msgspec.json.Decoder(Event)
 
 
 class _Relay(NamedTuple):
+    """offsets_s: how far its clock was ahead of this machine's in recent messages. The largest had the least delay."""
+
     service: str
     socket: WebSocket
+    offsets_s: deque[float]
 
 
 class Relays:
     """Methods raise CliError.
 
-    sightings: the current window's exchanges. is_late: set this once the request has its response. listeners: each
-    allocation's service and its number of open ports, as of the latest window. losses: counts the relays that have ended.
-    is_complete: whether none has ended since the last `attach` that succeeded.
+    sightings: the current window's exchanges. phase: set this before a second request. losses: counts the relays that
+    have ended. is_complete: whether none has ended since the last `attach` that succeeded.
     """
 
     def __init__(self, preview: Preview) -> None:
@@ -41,8 +59,9 @@ class Relays:
         self._unconfirmed: set[str] = set()
         self._changed = asyncio.Event()
         self.sightings: dict[tuple[str, int], Sighting] = {}
-        self.is_late = False
-        self.listeners: dict[str, tuple[str, int]] = {}
+        self._responded_s = math.inf
+        self.phase = ALONE
+        self._listeners: dict[str, tuple[str, int]] = {}
         self.losses = 0
         self.is_complete = False
 
@@ -61,7 +80,7 @@ class Relays:
                 raise result
             else:
                 socket, ready = result
-                self._relays[alloc_id] = _Relay(service, socket)
+                self._relays[alloc_id] = _Relay(service, socket, deque(maxlen=_CLOCK_SAMPLES))
                 asyncio.get_running_loop().add_reader(socket.fileno(), self._read, alloc_id)
                 if ready.reset:
                     reset.add(service)
@@ -82,22 +101,48 @@ class Relays:
         await self.attach()
 
     async def begin(
-        self, markers: Iterable[bytes] = (), caller: str = "", rule: Rule | None = None
+        self,
+        markers: Iterable[bytes] = (),
+        rules: Sequence[tuple[str, Rule]] = (),
+        watched: Iterable[Iterable[bytes]] = (),
     ) -> None:
-        """Start a window in every relay, with a rule for those of `caller`."""
+        """Start a window in every relay. Each rule is for the relays of one service. See `Begin`."""
         self._window += 1
-        self.sightings, self.is_late = {}, False
+        self.sightings = {}
+        self._responded_s = math.inf
+        self.phase = ALONE
         self._unconfirmed = set(self._relays)
-        begin = Begin(window=self._window, markers=tuple(markers))
+        begin = Begin(
+            window=self._window, markers=tuple(markers), watched=tuple(map(tuple, watched))
+        )
         for alloc_id, relay in list(self._relays.items()):
-            own = msgspec.structs.replace(begin, rule=rule) if relay.service == caller else begin
-            try:
-                relay.socket.send(msgspec.json.encode(own).decode())
-            except OSError:
-                self._drop(alloc_id)
-        if not await self.wait_for(lambda: not self._unconfirmed, _CONFIRM_S):
-            for alloc_id in list(self._unconfirmed):
-                self._drop(alloc_id)
+            own = tuple(rule for caller, rule in rules if caller == relay.service)
+            self._order(alloc_id, msgspec.structs.replace(begin, rules=own))
+        await self._await_confirmations()
+
+    async def flush(self, *, with_listeners: bool = False) -> None:
+        """Wait until everything that the relays have seen so far has arrived."""
+        self._unconfirmed = set(self._relays)
+        for alloc_id in list(self._relays):
+            self._order(alloc_id, Flush(with_listeners))
+        await self._await_confirmations()
+
+    async def listeners(self) -> list[tuple[str, int]]:
+        """Return each allocation's service, and its number of open ports."""
+        self._listeners = {}
+        await self.flush(with_listeners=True)
+        return list(self._listeners.values())
+
+    def note_response(self, *_: object) -> None:
+        """Count the calls that begin from now on as background work."""
+        self._responded_s = _CLOCK.monotonic()
+        self.notify()
+
+    def release(self) -> None:
+        """Deliver the calls and replies that the window has delayed."""
+        self.phase = RELEASED
+        for alloc_id in list(self._relays):
+            self._order(alloc_id, Release())
 
     async def wait_for(self, condition: Callable[[], object], timeout_s: float) -> bool:
         """Return whether the condition became true in time. It is checked after each event and each `notify`."""
@@ -117,6 +162,17 @@ class Relays:
         for alloc_id in list(self._relays):
             self._drop(alloc_id)
 
+    async def _await_confirmations(self) -> None:
+        if not await self.wait_for(lambda: not self._unconfirmed, _CONFIRM_S):
+            for alloc_id in list(self._unconfirmed):
+                self._drop(alloc_id)
+
+    def _order(self, alloc_id: str, order: Order) -> None:
+        try:
+            self._relays[alloc_id].socket.send(msgspec.json.encode(order).decode())
+        except OSError:
+            self._drop(alloc_id)
+
     def _read(self, alloc_id: str) -> None:
         relay = self._relays[alloc_id]
         try:
@@ -125,27 +181,34 @@ class Relays:
                 if isinstance(message := relay.socket.receive(), Closed):
                     self._drop(alloc_id)
                     break
-                self._handle(alloc_id, relay.service, _DECODER.decode(message))
+                self._handle(alloc_id, relay, _DECODER.decode(message))
         except OSError, CliError, msgspec.DecodeError:
             self._drop(alloc_id)
         self.notify()
 
-    def _handle(self, alloc_id: str, service: str, event: Event) -> None:
-        if isinstance(event, Begun) and event.window == self._window:
+    def _handle(self, alloc_id: str, relay: _Relay, event: Event) -> None:
+        service = relay.service
+        if isinstance(event, Confirmed):
             self._unconfirmed.discard(alloc_id)
-            self.listeners[alloc_id] = service, event.listeners
+            relay.offsets_s.append(event.time_ns / SECOND - _CLOCK.monotonic())
+            if event.listeners is not None:
+                self._listeners[alloc_id] = service, event.listeners
         elif isinstance(event, Exchange) and event.window == self._window:
             key = alloc_id, event.number
-            is_late = self.sightings[key].is_late if key in self.sightings else self.is_late
+            if known := self.sightings.get(key):
+                self.sightings[key] = known._replace(exchange=event)
+                return
             call = Call(service, self._preview.name_of(event.address, event.port), event.label)
-            self.sightings[key] = Sighting(call, alloc_id, event, is_late)
+            # On a busy machine, a call can be reported long after it began.
+            started_s = event.started_ns / SECOND - max(relay.offsets_s, default=0.0)
+            is_late = min(started_s, _CLOCK.monotonic()) > self._responded_s
+            self.sightings[key] = Sighting(call, alloc_id, event, is_late, self.phase)
 
     def _drop(self, alloc_id: str) -> None:
         relay = self._relays.pop(alloc_id)
         asyncio.get_running_loop().remove_reader(relay.socket.fileno())
         relay.socket.close()
         self._unconfirmed.discard(alloc_id)
-        self.listeners.pop(alloc_id, None)
         self.losses += 1
         self.is_complete = False
 
