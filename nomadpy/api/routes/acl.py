@@ -46,6 +46,7 @@ _upsert_token = upserter(
     key="accessor_id",
     mismatch="ACL token accessor does not match request path",
     missing="Missing Token Accessor",
+    conditional=True,
 )
 
 _upsert_role = upserter(
@@ -81,7 +82,7 @@ ROUTES = [
     Route(
         "DELETE",
         "/v1/acl/token/{name:.*}",
-        writer(acl.DELETE_TOKEN, missing="Missing Token Accessor"),
+        writer(acl.DELETE_TOKEN, missing="Missing Token Accessor", conditional=True),
     ),
     Route("GET", "/v1/acl/roles", reader(acl.LIST_ROLES)),
     Route("PUT POST", "/v1/acl/role", _upsert_role),

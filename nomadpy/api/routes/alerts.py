@@ -24,6 +24,7 @@ _set_silence = upserter(
     lambda body, options: SilenceWrite(spec=body, options=options),
     key="",
     mismatch="",
+    conditional=True,
 )
 
 ROUTES = [

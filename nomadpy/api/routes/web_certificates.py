@@ -11,6 +11,7 @@ _upload = upserter(
     lambda body, options: CertificateWrite(upload=body, options=options),
     key="name",
     mismatch="Certificate name does not match request path",
+    conditional=True,
 )
 
 ROUTES = [
@@ -19,5 +20,9 @@ ROUTES = [
     Route("PUT POST", "/v1/ingress/certificate/{name}/retry", writer(web_certificates.RETRY)),
     Route("PUT POST", "/v1/ingress/certificate/{name}/renew", writer(web_certificates.RENEW)),
     Route("PUT POST", "/v1/ingress/certificate/{name}", _upload),
-    Route("DELETE", "/v1/ingress/certificate/{name}", writer(web_certificates.DELETE)),
+    Route(
+        "DELETE",
+        "/v1/ingress/certificate/{name}",
+        writer(web_certificates.DELETE, conditional=True),
+    ),
 ]

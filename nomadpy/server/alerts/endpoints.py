@@ -224,8 +224,26 @@ class AlertEndpoints:
         command: Command = AlertSilenceSet(key=(namespace, silence.id), silence=silence)
         if spec.kind == RESTART:
             command = restart_command(self._core.snapshot(), silence.as_restart())
-        response = await commit(self._core, command, request.options)
+        options = request.options
+        if options.cas is not None:
+            options = msgspec.structs.replace(
+                options, cas=self._index_without(silence, options.cas)
+            )
+        response = await commit(self._core, command, options, (ALERT_SILENCES.name,))
         return written(silence, response.index)
+
+    def _index_without(self, silence: AlertSilence, cas: int) -> int:
+        """Return the table's index if no such silence is in effect. Silences have no versions, so the condition covers the table."""
+        if cas or silence.kind == RESTART:
+            raise InvalidRequestError("cas must be 0 for a silence, and does not apply to restarts")
+        snapshot = self._core.snapshot()
+        existing = snapshot.rows(ALERT_SILENCES).get((silence.namespace, silence.id))
+        if existing and existing.end_time > self._core.clock.now_ns():
+            raise ConflictError(
+                f'"{silence.subject}" is already silenced; end that silence first',
+                subcode="stale-index",
+            )
+        return snapshot.table_index(ALERT_SILENCES.name)
 
     async def delete_silence(self, _: CallContext, request: calls.Write) -> Answer:
         """End a silence or an announced restart."""

@@ -189,16 +189,14 @@ class Tokens:
             secret_id=secret_id,
             now_ns=core.clock.now_ns(),
         )
-        applied = await core.propose(
-            commands.ACLTokenUpsert(tokens=[token]), request_id=request.options.request_id
-        )
+        command = commands.ACLTokenUpsert(tokens=[token])
+        applied = await commit(core, command, request.options, ("acl_tokens", accessor_id))
         return self._written(accessor_id, applied.index)
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete a token, revoking its access immediately."""
-        return await commit(
-            self._core, commands.ACLTokenDelete(accessor_ids=[request.id]), request.options
-        )
+        command = commands.ACLTokenDelete(accessor_ids=[request.id])
+        return await commit(self._core, command, request.options, ("acl_tokens", request.id))
 
     async def upsert_one_time(self, context: CallContext, request: calls.Write) -> Answer:
         """Create a secret that can be exchanged once for the caller's token."""

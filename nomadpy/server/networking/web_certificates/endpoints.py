@@ -93,7 +93,7 @@ class WebCertificates:
         )
         row = core.snapshot().rows(WEB_CERTIFICATES).get(new.key) or new
         command = WebCertificatesWrite(rows=[self._keys.with_pair(row, pair)])
-        return await commit(core, command, request.options)
+        return await commit(core, command, request.options, (WEB_CERTIFICATES.name, *new.key))
 
     async def delete(self, _: CallContext, request: calls.Write) -> Answer:
         """Delete an uploaded certificate that no job uses."""
@@ -106,7 +106,8 @@ class WebCertificates:
                 raise ConflictError(
                     f'certificate "{row.name}" is used by job "{user.jobs[0]}"; change or stop the job first'
                 )
-        return await commit(self._core, WebCertificatesWrite(deleted=[row.key]), request.options)
+        command = WebCertificatesWrite(deleted=[row.key])
+        return await commit(self._core, command, request.options, (WEB_CERTIFICATES.name, *row.key))
 
     async def retry(self, context: CallContext, request: calls.Write) -> Answer:
         """End the backoff of a host name whose order failed, unless the CA asked for it. Otherwise, renew its certificate."""
