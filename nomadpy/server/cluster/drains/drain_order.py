@@ -371,6 +371,14 @@ def _allowance(snapshot: Snapshot, job: Job, group_name: str, *, now_ns: int) ->
         f"waiting for its group: {healthy} of {group.count} are healthy, and migrate.max_parallel "
         f"is {parallel}"
     )
+    if any(
+        evaluation.status == "blocked" and group_name in (evaluation.failed_tg_allocs or ())
+        for evaluation in snapshot.evals_by_job(job.namespace, job.id)
+    ):
+        reason = (
+            f"waiting for its group: {healthy} of {group.count} are healthy, "
+            "and no node can take their replacements"
+        )
     # At most max_parallel can be unavailable, including those already migrating.
     budget = budget_of(group, allocs, now_ns=now_ns)
     remaining = max(0, healthy - (group.count - parallel))

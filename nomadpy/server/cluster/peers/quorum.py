@@ -84,7 +84,12 @@ class Quorum:
             healthy = healthy_s is not None if raft.is_leader else alive
             # A server with a diverged state is unhealthy, however quickly it responds.
             healthy = healthy and peer.id not in self._check.verdict.odd
-            silent_s = progress[1] if progress is not None else 0.0
+            if progress is not None:
+                silent_s = progress[1]
+            elif member is not None and not alive:
+                silent_s = core.clock.monotonic() - member.seen
+            else:
+                silent_s = 0.0
             servers.append(
                 ServerHealth(
                     id=peer.id,

@@ -12,6 +12,7 @@ from nomadpy.feature_state.registry import SCHEMA
 from nomadpy.fsm.commands import AllocTransition
 from nomadpy.models.allocations.allocation import (
     Allocation,
+    AllocationMetric,
     AllocDeploymentStatus,
     DesiredTransition,
     TaskState,
@@ -25,6 +26,7 @@ from nomadpy.models.jobs.service import ServiceRegistration
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.nodes.drain_progress import DrainProgress
 from nomadpy.models.nodes.node import DrainSpec, DrainStrategy, Node
+from nomadpy.models.scheduling.evaluation import Evaluation
 from nomadpy.rpc.methods import nodes as node_methods
 from nomadpy.runtime.errors import ProposalTimeoutError
 from nomadpy.server.cluster.drains.drain_order import decide, remaining, stops_within_ns
@@ -254,6 +256,22 @@ def test_each_allocation_that_remains_has_its_reason() -> None:
     waits = remaining(state.snapshot(), draining(), now_ns=NOW)[2]
     assert waits.text.startswith("waiting for its group: 1 of 3 are healthy")
     assert reasons(state, Node(id="n")) == {}
+
+
+def test_a_group_whose_replacement_has_no_node_does_not_blame_max_parallel() -> None:
+    state = State()
+    web = state.job("web", count=2)
+    state.alloc(web, "n")
+    blocked = Evaluation(
+        id="blocked",
+        namespace="default",
+        job_id="web",
+        status="blocked",
+        failed_tg_allocs={"group": AllocationMetric()},
+    )
+    state.rows.append((schema.EVALS, blocked.id, blocked))
+    (waits,) = remaining(state.snapshot(), draining(), now_ns=NOW)
+    assert waits.text.endswith("1 of 2 are healthy, and no node can take their replacements")
 
 
 def test_a_stopping_worker_is_reported_to_wait_for_its_runs() -> None:
