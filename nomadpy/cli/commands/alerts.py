@@ -1,12 +1,12 @@
 """The `alerts` commands: current problems, notification channels and silences."""
 
 import base64
-import contextlib
 import shlex
 from typing import Any
 from urllib.parse import quote
 
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
+from nomadpy.api_client.silences import unmatched_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, text
@@ -16,8 +16,7 @@ from nomadpy.hcl.durations import duration_or_none
 from nomadpy.local.text_input import read_file
 from nomadpy.models.cluster.alerts import LOST_HOST, RUNS_CHANNEL, SECRET_PREFIX
 from nomadpy.runtime.entropy import SystemEntropy
-from nomadpy.runtime.printable import each_line, one_line
-lazy from nomadpy.hcl.suggest import did_you_mean
+from nomadpy.runtime.printable import each_line
 
 Json = dict[str, Any]
 
@@ -228,41 +227,10 @@ def add_silence(call: Call) -> int:
     say(
         f"Silence {silence['ID']} covers {silence['Subject']} in {_scope_name(silence['Namespace'])} until {stamp(silence['EndTime'])}"
     )
-    _warn_if_unmatched(call, silence["Subject"], options.text("kind"))
+    namespace = _scope(call)["namespace"]
+    if warning := unmatched_warning(call.client, namespace, silence["Subject"], silence["Kind"]):
+        warn(f"Warning: {warning}")
     return 0
-
-
-def _warn_if_unmatched(call: Call, pattern: str, kind: str) -> None:
-    """A silence often precedes its alert, so an existing job, host or volume also counts as a match."""
-
-    def read(path: str, **query: str) -> list[Json]:
-        with contextlib.suppress(CliError):  # The silence exists either way.
-            return call.client.get(path, _scope(call) | query) or []
-        return []
-
-    def matches(subject: str) -> bool:
-        return subject.startswith(pattern[:-1]) if pattern.endswith("*") else subject == pattern
-
-    alerts = read("/v1/alerts")
-    if kinds := sorted({alert["Kind"] for alert in alerts if matches(alert["Subject"])}):
-        if kind and kind not in kinds:
-            warn(
-                f"Warning: -kind {kind} matches none of the subject's current alerts: {', '.join(kinds)}"
-            )
-        return
-    subjects = ["servers", "snapshots", *(alert["Subject"] for alert in alerts)]
-    match pattern.partition("/")[0]:
-        case "job":
-            subjects += [f"job/{job['ID']}" for job in read("/v1/jobs")]
-        case "host":
-            subjects += [f"host/{node['Name']}" for node in read("/v1/nodes")]
-        case "volume":
-            subjects += [f"volume/{volume['Name']}" for volume in read("/v1/volumes", type="host")]
-    if not any(map(matches, subjects)):
-        hint = did_you_mean(pattern, subjects) or "Check its spelling and namespace."
-        warn(
-            one_line(f'Warning: "{pattern}" matches no current alert, job, node or volume. {hint}')
-        )
 
 
 @command("alerts silence list [options]", "List the silences in effect.", flags=(JSON,))
