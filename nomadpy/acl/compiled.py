@@ -245,6 +245,18 @@ class CompiledRights:
             for rule, granted in rules.rules()
         )
 
+    def writes_variables(self, namespace: str) -> bool:
+        """Return whether any path in a namespace can be written."""
+        rules = self._excepted_variables if self.denies_namespace(namespace) else self._variables
+        return any(
+            "write" in granted and glob_matches(rule.partition(_SEPARATOR)[0], namespace)
+            for rule, granted in rules.rules()
+        )
+
+    def writes_node_pools(self) -> bool:
+        """Return whether any node pool can be written."""
+        return any("write" in granted for _, granted in self._scopes["node_pool"].rules())
+
     def allows_key(self, namespace: str, key: str, capability: str) -> bool:
         """See Rights."""
         return all(rules.allows(namespace, key, capability) for rules in self._keys_in(namespace))

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web
 
-from nomadpy.api import ui
+from nomadpy.api import ui, web_permissions
 from nomadpy.api.audit import AuditLog
 from nomadpy.api.context import AnyRoute, Api, ApiConfig
 from nomadpy.api.cross_site import (
@@ -146,7 +146,7 @@ def create_app(
     if more_routes is None:
         operations = WebOperations(api, rows)
         app.on_cleanup.append(operations.close)
-        more_routes = [*ui.ROUTES, operations.route]
+        more_routes = [web_permissions.ROUTE, *ui.ROUTES, operations.route]
     entry = Entry(api, [*rows, *more_routes])
     app[ENTRY_KEY] = entry
     app.router.add_route("*", ANY_PATH, entry.from_aiohttp)

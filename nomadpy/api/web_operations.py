@@ -86,7 +86,9 @@ class WebOperations:
         # Closing the tab must not leave a rollback half done.
         result = await asyncio.shield(task)
         if result.status != 200:
-            raise IndefiniteError(result.body, status=result.status, reason=result.reason)
+            raise IndefiniteError(
+                result.body, status=result.status, subcode=result.subcode, reason=result.reason
+            )
         reply = await json_response(request, result.body.encode())
         # A proxy may be set up to cache everything under /ui.
         reply.headers["Cache-Control"] = "no-store"

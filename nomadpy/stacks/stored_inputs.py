@@ -3,7 +3,7 @@
 import base64
 import re
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -40,9 +40,16 @@ def read_variables(client: Client, namespace: str, path: str) -> dict[str, str]:
 
 
 def change_variables(
-    client: Client, namespace: str, path: str, changes: Mapping[str, str | None]
+    client: Client,
+    namespace: str,
+    path: str,
+    changes: Mapping[str, str | None],
+    check: Callable[[Mapping[str, str]], None] | None = None,
 ) -> None:
-    """Set some of a stack's variables, and remove those whose value is None. Raises CliError."""
+    """Set some of a stack's variables, and remove those whose value is None. Raises CliError.
+
+    check: gets the values that the write would replace, and raises to prevent it.
+    """
     # A malformed name may be part of a secret, so the error does not repeat it.
     if not all(
         _NAME.fullmatch(name) and "\0" not in (value or "") for name, value in changes.items()
@@ -50,6 +57,8 @@ def change_variables(
         raise CliError("Use names such as DB_PASSWORD, and values without null characters.")
 
     def change(before: dict[str, str]) -> dict[str, str]:
+        if check:
+            check(before)
         if unknown := [name for name in changes if changes[name] is None and name not in before]:
             raise CliError(f"No changes were made: the stack has no variable {', '.join(unknown)}.")
         return {name: value for name, value in {**before, **changes}.items() if value is not None}

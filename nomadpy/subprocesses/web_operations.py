@@ -22,3 +22,5 @@ class OperationResult(msgspec.Struct, frozen=True):
     status: int
     body: str
     reason: str = ""
+    subcode: str = ""
+    """As in NomadError."""

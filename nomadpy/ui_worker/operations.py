@@ -15,6 +15,7 @@ from nomadpy.api_client.views import view, views
 from nomadpy.models.jobs.job import Job
 from nomadpy.stacks.requests import Row
 from nomadpy.subprocesses.web_operations import OperationRequest
+from nomadpy.ui_worker.errors import ChangedError
 from nomadpy.ui_worker.variable_users import variable_users
 
 
@@ -86,12 +87,15 @@ def _stack_rollback(client: Client, request: OperationRequest) -> Row:
         client.report(describe_services(plan))
         # Consent covers the losses that the user saw, and no others.
         consent = hashlib.sha256(repr(plan.losses).encode()).hexdigest()[:16] if plan.losses else ""
+        revision = hashlib.sha256(msgspec.json.encode(plan.revision, order="sorted")).hexdigest()
         if is_dry_run:
             plan.verify(client.settings, allow_data_loss=True)
             for loss in plan.losses:
                 client.warn(f"{loss.job}: the rollback {loss}.")
             client.report("This was a dry run, so no changes were made.")
-            return {"Consent": consent, "Diff": plan.describe(verbose=True)}
+            return {"Consent": consent, "Revision": revision, "Diff": plan.describe(verbose=True)}
+        if request.query.get("revision", revision) != revision:
+            raise ChangedError("The application has changed since this plan.")
         deployer = Deployer(client, plan)
         deployer.submit(allow_data_loss=bool(consent) and request.query.get("consent") == consent)
         deployer.finish(0, is_detached=True)
@@ -148,6 +152,18 @@ def _role_policy(client: Client, request: OperationRequest) -> Row:
     return {"Policy": ensure_policy(client, request.subject, client.settings.namespace)}
 
 
+def _silence_warning(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.api_client.silences import unmatched_warning
+
+    return {"Warning": unmatched_warning(client, client.settings.namespace, request.subject)}
+
+
+def _drain_volumes(client: Client, request: OperationRequest) -> Row:
+    from nomadpy.api_client.drain_volumes import volume_warnings
+
+    return {"Volumes": volume_warnings(client, escaped(request.subject))}
+
+
 def _change_stack(client: Client, request: OperationRequest) -> Row:
     from nomadpy.ui_worker import stack_changes
 
@@ -177,5 +193,7 @@ OPERATIONS: dict[tuple[str, str], Callable[[Client, OperationRequest], Row]] = {
     ("GET", "database"): _database,
     ("GET", "database-history"): _database_history,
     ("GET", "variable-users"): lambda client, request: variable_users(client, request.subject),
+    ("GET", "silence-warning"): _silence_warning,
+    ("GET", "drain-volumes"): _drain_volumes,
     ("PUT", "role-policy"): _role_policy,
 }

@@ -15,6 +15,7 @@ from nomadpy.api_client.progress import ProgressEvent
 from nomadpy.runtime.printable import printable
 from nomadpy.subprocesses.serving import serve
 from nomadpy.subprocesses.web_operations import OperationRequest, OperationResult
+from nomadpy.ui_worker.errors import ChangedError, NeedsConsentError
 from nomadpy.ui_worker.operations import OPERATIONS
 
 
@@ -42,8 +43,13 @@ def answer(request: OperationRequest) -> OperationResult:
     try:
         with contextlib.closing(_BrowserClient(settings, listener=events.append)) as client:
             result = operation(client, request)
+    except ChangedError as error:
+        return OperationResult(409, printable(str(error)), subcode="stale-index")
+    except NeedsConsentError as error:
+        return OperationResult(409, str(error), subcode="needs-consent")
     except ApiError as error:
-        return OperationResult(error.code, error.body, error.advice)
+        subcode = "stale-plan" if error.has_code("stale-plan") else ""
+        return OperationResult(error.code, error.body, error.advice, subcode)
     except CliError as error:
         if isinstance(cause := error.__cause__, ApiError) and cause.code == 403:
             return OperationResult(403, cause.body, str(error))

@@ -1,19 +1,22 @@
 """The operations of an application's page that deploy, scale, configure and restore it."""
 
+import hmac
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Annotated
 
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes.variables import read_items
 from nomadpy.importers.model import slug
 from nomadpy.models.stacks.variables import variables_path
 from nomadpy.stacks.deployed import read_stack
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.operations.redeploy import plan_pasted, plan_redeploy, running_compose_file
 from nomadpy.stacks.operations.scaling import scale_services
+from nomadpy.stacks.operations.services import find_service
 from nomadpy.stacks.plan import StackPlan
 from nomadpy.stacks.planning.saved import PlanSeal, seal_of, sealed
 from nomadpy.stacks.release import Deployer
@@ -21,12 +24,19 @@ from nomadpy.stacks.reporting.plan_summary import describe_services
 from nomadpy.stacks.requests import Row
 from nomadpy.stacks.stored_inputs import change_variables, variable_states
 from nomadpy.subprocesses.web_operations import OperationRequest
+from nomadpy.ui_worker.errors import ChangedError, require_consent
 
 
 class _Form(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
     variables: dict[str, str | None] = {}
+    versions: dict[str, str] = {}
+    """The versions of the variables that the user saw. A variable without one must not exist."""
     counts: dict[str, Annotated[int, msgspec.Meta(ge=0)]] = {}
+    previous_counts: dict[str, int] = {}
+    consent: str = ""
     compose: str = ""
+    previous_compose: str | None = None
+    """The file that the edit started from. Without it, the application must not exist."""
     env: str = ""
     prune: bool = False
     dry_run: bool = False
@@ -35,17 +45,49 @@ class _Form(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
 
 
 def variables(client: Client, request: OperationRequest) -> Row:
-    """Change a stack's variables, and return their states. Values never reach the browser."""
-    namespace, name = client.settings.namespace, slug(request.subject)
+    """Change a stack's variables, and return their states and versions. Values never reach the browser."""
+    namespace = client.settings.namespace
+    state = read_stack(client, namespace, slug(request.subject))
+    if not state.jobs:
+        raise ApiError(404, f'Application "{state.name}" not found', "reading the stack")
+    path = variables_path(state.name)
+
+    def versions_of(values: Mapping[str, str]) -> dict[str, str]:
+        # The key prevents guessing a value from its version without a token that can read it.
+        return {
+            name: hmac.digest(request.token.encode(), f"{name}={value}".encode(), "sha256").hex()
+            for name, value in values.items()
+        }
+
     if request.method == "PUT":
-        change_variables(client, namespace, variables_path(name), _form(request).variables)
-    return {"Variables": variable_states(client, read_stack(client, namespace, name))}
+        form = _form(request)
+
+        def check(stored: Mapping[str, str]) -> None:
+            versions = versions_of(stored)
+            for name in form.variables:
+                if versions.get(name) != form.versions.get(name):
+                    raise ChangedError(f"Someone else has set or removed {name}.")
+
+        change_variables(client, namespace, path, form.variables, check)
+    return {
+        "Versions": versions_of(read_items(client, path, namespace)),
+        "Variables": variable_states(client, state),
+    }
 
 
 def scale(client: Client, request: OperationRequest) -> Row:
     """Scale services."""
+    form = _form(request)
+
+    def confirm(_question: str, warnings: list[str]) -> None:
+        require_consent("\n".join(warnings), form.consent)
+
     with _lock(client) as lock:
-        scale_services(client, request.subject, _form(request).counts, lock)
+        lock.acquire(client.settings.namespace, slug(request.subject))
+        for name, previous in form.previous_counts.items():
+            if (count := find_service(client, request.subject, name).group["Count"]) != previous:
+                raise ChangedError(f'Someone else has scaled "{name}" to {count}.')
+        scale_services(client, request.subject, form.counts, lock, confirm)
     return {}
 
 
@@ -66,6 +108,13 @@ def compose(client: Client, request: OperationRequest) -> Row:
         raise CliError("Use lowercase letters, digits and single hyphens in the name.")
     with _lock(client) as lock:
         held = None if form.dry_run else lock
+        if held:
+            lock.acquire(client.settings.namespace, name)
+        if form.previous_compose is None:
+            if read_stack(client, client.settings.namespace, name).jobs:
+                raise ChangedError(f'The application "{name}" already exists.')
+        elif running_compose_file(client, name) != form.previous_compose:
+            raise ChangedError(f'Someone has deployed another Compose file as "{name}".')
         plan = plan_pasted(client, name, form.compose, form.env, prune=form.prune, lock=held)
         return _apply(client, [plan], form.seals, is_dry_run=form.dry_run)
 
@@ -114,7 +163,7 @@ def _apply(
 def _confirmed(client: Client, plan: StackPlan, seals: list[PlanSeal], position: int) -> StackPlan:
     """Raise CliError unless this is the plan that the user saw at this position."""
     if position >= len(seals):
-        raise CliError("The stack has changed since this plan. Review it again.")
+        raise ChangedError("The application has changed since this plan.")
     seal = seals[position]
     if position:
         # The earlier plans have changed the stack's jobs in the meantime.

@@ -60,7 +60,14 @@ def _opened(browser: Browser, token: str = "") -> Iterator[tuple[Page, list[str]
     tab = context.new_page()
     errors: list[str] = []
     tab.on("pageerror", lambda error: errors.append(str(error)))
-    tab.on("dialog", lambda dialog: errors.append(f"dialog: {dialog.message}"))
+
+    def on_dialog(dialog):
+        # Tests leave edited forms behind. tests/ui/test_forms.py covers the question.
+        if dialog.type != "beforeunload":
+            errors.append(f"dialog: {dialog.message}")
+        dialog.accept()
+
+    tab.on("dialog", on_dialog)
     tab.on(
         "console",
         # A rejected request is a normal response that pages display.

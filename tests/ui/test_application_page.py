@@ -100,6 +100,13 @@ def test_everyday_work_needs_only_the_page(tmp_path):
         page.get_by_label("Instances").fill("2")
         confirm(page, "Scale")
         await_web("echo $KEY", "first")
+        click(page, "Scale db")
+        page.get_by_label("Instances").fill("2")
+        click(page.get_by_role("dialog"), "Scale")
+        expect(page.get_by_role("alert")).to_contain_text("volume", timeout=SLOW_MS)
+        check_appearance(page, "application-scale-volume")
+        click(page, "Cancel")
+        assert site.api.get("/v1/job/shop-db")["TaskGroups"][0]["Count"] == 1
 
         owned = site.api.get("/v1/vars", prefix="nomad/jobs/shop-web/web/")[0]["Path"]
         page.goto(f"{site.environment['NOMAD_ADDR']}/ui/variables/var/{owned}")
@@ -143,8 +150,9 @@ def test_everyday_work_needs_only_the_page(tmp_path):
         app.cli("backup", "enable", "-recovery-file=recovery.json", bucket, **s3.environment)
         moment = time.strftime("%Y-%m-%dT%H:%M:%S").removesuffix(":00")
         app.sh("db", "rm /data/dump")
-        page.get_by_label("Time to restore to").fill(moment)
         click(page, "Restore data")
+        page.get_by_label("Time to restore to").fill(moment)
+        click(page, "Review")
         confirm(page, "Restore")
         expect(page.get_by_text("To undo this, restore to")).to_be_visible()
         assert app.sh("db", "cat /data/dump") == "order"

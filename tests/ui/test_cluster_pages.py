@@ -78,9 +78,7 @@ def test_variable_is_masked_and_concurrent_edits_are_not_overwritten(
     stage.api.put("/v1/var/app/db", {"Items": {"password": SECRET, "note": "theirs"}})
     page.get_by_role("button", name="Save").click()
     expect(page.get_by_role("alert")).to_contain_text("Not saved")
-    page.get_by_role("button", name="Discard changes").click()
-    expect(page.get_by_label("Value of note")).to_have_value("theirs")
-    page.get_by_label("Value of note").fill("mine")
+    expect(page.get_by_label("Value of note")).to_have_value("mine")
     page.get_by_role("button", name="Save").click()
     page.get_by_role("button", name="Edit").wait_for()
     assert stage.api.get("/v1/var/app/db")["Items"]["note"] == "mine"
@@ -96,6 +94,7 @@ def test_a_key_is_created_edited_without_overwriting_and_deleted(stage: Stage, p
     page.get_by_role("button", name="Show value").wait_for()
     assert SECRET not in page.content()
     page.get_by_role("button", name="Edit").click()
+    expect(page.get_by_label("Value")).to_have_value(SECRET)
     theirs = {"Verb": "set", "Key": key, "Value": "dGhlaXJz", "Flags": flags}
     stage.api.put("/v1/kv/txn", [{"KV": theirs}])
     page.get_by_text(f"flags {flags}").wait_for()
@@ -201,8 +200,8 @@ def test_running_fault_is_shown_and_stopping_it_needs_permission(
 
     anonymous_page.add_init_script(f"sessionStorage.setItem('nomadpy.token', {json.dumps(reader)})")
     anonymous_page.goto(stage.at("/faults"))
-    anonymous_page.get_by_role("button", name=button).click()
-    anonymous_page.get_by_text("inject-faults").wait_for()
+    anonymous_page.get_by_role("cell", name="memory-pressure 1MiB").wait_for()
+    expect(anonymous_page.get_by_role("button", name=button)).to_have_count(0)
 
     page.goto(stage.at("/"))
     page.get_by_role("link", name="1 active fault").click()
@@ -223,12 +222,14 @@ def test_alert_channels_and_silences_are_managed(stage: Stage, page: Page) -> No
         _confirm(page, "Send")
         page.get_by_text("ops accepted the test message").wait_for(timeout=60_000)
         assert "WARNING: test: channel/ops" in [sent.event["Title"] for sent in receiver.requests]
-        page.get_by_role("button", name="Delete ops").click()
+        page.get_by_role("button", name="Delete channel ops").click()
         _confirm(page, "Delete")
         page.get_by_text("Add a channel to be notified").wait_for()
     page.get_by_role("button", name="New silence").click()
     page.get_by_role("dialog").get_by_label("Subject").fill("host/db1")
     _confirm(page, "Silence")
+    expect(page.get_by_role("alert")).to_contain_text('"host/db1" matches no current alert')
+    _confirm(page, "Silence anyway")
     page.get_by_role("button", name="End the silence of host/db1").click()
     _confirm(page, "End")
     # A fault that another test injected keeps its own silence until the host has settled.

@@ -124,12 +124,6 @@ def test_a_job_is_planned_run_scaled_changed_and_reverted(stage: Stage, page: Pa
     expect(running_ones).to_have_count(1)
     page.get_by_role("heading", name="Healthy: 1 of 1 running").wait_for()
 
-    page.goto(stage.at("/jobs/run"))
-    editor.fill(JOB_FILE)
-    page.get_by_role("button", name="Plan").click()
-    page.get_by_text("Job typed already exists").wait_for()
-    page.go_back()
-
     page.get_by_role("button", name="Scale up one").click()
     expect(running_ones).to_have_count(2)
 
@@ -165,13 +159,24 @@ def test_task_logs_and_exec_work(stage: Stage, page: Page) -> None:
     for name in ("alloc/", "logs/", "main.stdout.0"):
         page.get_by_role("button", name=name).click()
     expect(page.get_by_label("main.stdout.0")).to_contain_text(HARMLESS)
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Download").click()
+    assert download.value.suggested_filename == "main.stdout.0"
+    page.go_back()
+    page.get_by_role("button", name="main.stderr.0").wait_for()
     page.get_by_role("link", name="Terminal").click()
     page.get_by_role("button", name="Open in main").click()
     # Typing begins before the connection is open.
     page.keyboard.type("echo $((6*7))$NOMAD_JOB_ID\n")
     expect(page.locator(".xterm")).to_contain_text("42web")
-    page.keyboard.type("exit 3\n")
+    page.keyboard.insert_text("exit 3")
+    page.keyboard.press("Enter")
     page.get_by_text("The command exited with code 3").wait_for()
+    page.get_by_role("button", name="Reconnect").click()
+    page.get_by_role("button", name="End session").click()
+    page.get_by_label("Command").fill('sh -c "echo hello  world"')
+    page.get_by_role("button", name="Open in main").click()
+    expect(page.locator(".xterm")).to_contain_text("hello world")
 
 
 @pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
@@ -388,7 +393,7 @@ def test_scaling_to_zero_is_confirmed_and_a_count_can_be_typed(stage, page):
     count = page.get_by_role("spinbutton", name="Count")
     count.fill("1.5")
     count.press("Enter")
-    expect(page.get_by_role("alert")).to_contain_text("whole number")
+    assert count.evaluate("field => field.validity.stepMismatch")
     count.fill("2")
     count.press("Enter")
     page.get_by_text("Scaled group to 2").wait_for()

@@ -1,19 +1,25 @@
 /** The app shell: it finds and loads the current page, and handles its errors. */
 import { useComputed, useSignal } from "@preact/signals";
-import { Component, type ComponentChildren, type ComponentType } from "preact";
+import { Component, type ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect } from "preact/hooks";
 import { useAccess } from "./access.ts";
+import { isSessionKnown } from "./api/heartbeat.ts";
 import { Announcements } from "./components/announce.tsx";
+import { closeDialog, OpenDialog } from "./components/dialog.tsx";
+import { useModule } from "./components/lazy.tsx";
 import { Head } from "./components/page.tsx";
 import { Problem } from "./components/states.tsx";
 import { Mark } from "./components/status.tsx";
 import { matchPath } from "./match.ts";
 import { movedTo, renamedTo } from "./old-links.ts";
 import { type Page, pages } from "./pages.ts";
-import { BASE, currentPath, currentQuery, go, type PageProps, SIGN_IN } from "./router.ts";
+import { BASE, currentPath, currentQuery, go, SIGN_IN } from "./router.ts";
+import { session } from "./session.ts";
 import { Navigation } from "./shell/navigation.tsx";
+import { OutageNotice } from "./shell/outage.tsx";
 import { PageTabs } from "./shell/page-tabs.tsx";
 import { TopBar } from "./shell/top-bar.tsx";
+import { visit } from "./unsaved.ts";
 
 const SHORTEST_LOAD_MS = 150;
 
@@ -24,6 +30,7 @@ export function App() {
   useEffect(() => {
     open.value = false;
   }, [path]);
+  useLayoutEffect(closeDialog, [path, visit.value]);
   const page = found.value?.page;
   const moved = renamedTo(path) ?? (page ? undefined : movedTo(path, currentQuery.value));
   useEffect(() => {
@@ -37,6 +44,7 @@ export function App() {
       <TopBar current={page} menuOpen={open.value} toggleMenu={() => (open.value = !open.value)} />
       <Navigation current={page} />
       <main id="main" tabIndex={-1}>
+        <OutageNotice />
         {found.value?.page.path !== SIGN_IN && <AccessNotice />}
         {page && <PageTabs current={page} />}
         {found.value && !moved ? (
@@ -52,6 +60,7 @@ export function App() {
           </>
         )}
       </main>
+      <OpenDialog />
       <Announcements />
     </div>
   );
@@ -70,41 +79,27 @@ let hasShown = false;
 
 /** Load and render a page. Focus moves to its top, so that screen readers start there. */
 function Shown({ page, params }: { page: Page; params: Record<string, string> }) {
-  const view = useSignal<ComponentType<PageProps> | undefined>(undefined);
-  const failed = useSignal("");
+  const { module, failure } = useModule(page.load);
   const slow = useSignal(false);
+  const View = isSessionKnown.value ? module?.default : undefined;
   useEffect(() => {
-    let gone = false;
     const timer = setTimeout(() => (slow.value = true), SHORTEST_LOAD_MS);
     document.title = `${page.title} – nomadpy`;
-    page.load().then(
-      (module) => {
-        if (!gone) view.value = module.default;
-      },
-      (cause: unknown) => (failed.value = String(cause)),
-    );
-    return () => {
-      gone = true;
-      clearTimeout(timer);
-    };
-  }, [page]);
+    return () => clearTimeout(timer);
+  }, []);
+  // Another object, scope or user gets a new page, so that no state carries over. A page's tabs share one object.
+  const { part: _tab, ...object } = params;
+  const key = JSON.stringify([object, session.namespace.value, session.region.value, visit.value]);
   // This runs before the page is painted, so it cannot take the focus from a field that the user is already typing in.
   useLayoutEffect(() => {
-    if (!view.value) return;
+    if (!View) return;
     // The focused link was removed with its page, so focus would otherwise reset to the top of the document.
     if (hasShown) document.getElementById("main")?.focus({ preventScroll: true });
     hasShown = true;
-  }, [view.value]);
-  if (failed.value) {
-    return (
-      <Problem title="This page could not be loaded" action={{ label: "Reload", run: () => location.reload() }}>
-        The agent may be unreachable, or it may have been upgraded. {failed.value}
-      </Problem>
-    );
-  }
-  const View = view.value;
-  if (!View) return slow.value ? <p class="quiet">Loading…</p> : null;
-  return <View params={params} />;
+  }, [View]);
+  if (failure) return failure;
+  if (!View) return slow.value ? <p class="quiet loading">Loading…</p> : null;
+  return <View key={key} params={params} />;
 }
 
 /** An error boundary, so that a bug in one page leaves the navigation usable. */

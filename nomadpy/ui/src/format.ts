@@ -67,6 +67,12 @@ export function ago(timeNs: number, nowMs: number): string {
   return seconds < 0 ? `in ${largest}` : `${largest} ago`;
 }
 
+/** The local time of day, with the date unless it is today. */
+export function clockTime(timeMs: number, nowMs = Date.now()): string {
+  const time = new Date(timeMs);
+  return time.toDateString() === new Date(nowMs).toDateString() ? time.toLocaleTimeString() : time.toLocaleString();
+}
+
 /** The short form of an ID, as in the CLI. */
 export const shortId = (id: string): string => id.slice(0, 8);
 

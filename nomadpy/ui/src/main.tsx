@@ -1,4 +1,5 @@
 import { options, render } from "preact";
+import { startHeartbeat } from "./api/heartbeat.ts";
 import { startFeed } from "./api/live.ts";
 import { App } from "./app.tsx";
 import { startClock } from "./clock.ts";
@@ -24,4 +25,5 @@ showTheme();
 startRouter();
 startClock();
 startFeed();
+void startHeartbeat();
 void redeemTicket().then(() => render(<App />, document.getElementById("app")!));

@@ -15,6 +15,12 @@ export const hasLeft = (node: Contact): boolean => node.StatusDescription === LE
 export const isLost = (node: Contact): boolean =>
   (node.Status === "down" && !hasLeft(node)) || node.Status === "disconnected" || node.StatusDescription === NOT_RESPONDING;
 
+export function lostHostAdvice(name: string): string {
+  // A host chooses its own name, and this command gets pasted into a shell.
+  const operand = /^\w[\w.-]*$/.test(name) ? name : "HOST";
+  return `Check the host's power and network, and \`systemctl status nomadpy\`. If it will not return, run \`nomadpy cluster replace ${operand} USER@NEW\`.`;
+}
+
 export function nodeState(node: Contact & Pick<NodeRow, "Drain" | "SchedulingEligibility" | "Pressure">): { word: string; tone: Tone } {
   if (hasLeft(node)) return { word: "left", tone: "ended" };
   if (node.Status !== "ready") return { word: node.Status, tone: toneOf(node.Status) };

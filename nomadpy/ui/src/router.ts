@@ -1,5 +1,6 @@
 /** Client-side routing. */
 import { computed, signal } from "@preact/signals";
+import { hasUnsaved, mayLeave } from "./unsaved.ts";
 
 export const BASE = "/ui";
 export const SIGN_IN = "/settings/tokens";
@@ -28,8 +29,10 @@ export const allocationLink = (id: string): string => to`/allocations/${id}`;
 export const runLink = (id: string): string => to`/runs/${id}`;
 export const serviceLink = (name: string, namespace: string): string => to`/services/${`${name}@${namespace}`}`;
 export const variableLink = (path: string, namespace: string): string => to`/variables/var/${`${path}@${namespace}`}`;
+export const volumeLink = (id: string, namespace: string): string => to`/storage/volumes/${`${id}@${namespace}`}`;
 export const nodeLink = (id: string): string => to`/clients/${id}`;
 
+/** Open a page without asking about unsaved input. Use it after a save or a cancellation, and `mayLeave` otherwise. */
 export function go(address: string, options: { replace?: boolean } = {}): void {
   if (options.replace) history.replaceState(null, "", address);
   else history.pushState(null, "", address);
@@ -51,13 +54,17 @@ export function setQuery(changes: Record<string, string>): void {
 
 /** Handle plain in-app links, and leave external and new-tab links to the browser. */
 export function startRouter(): void {
-  addEventListener("popstate", () => (place.value = here()));
+  addEventListener("popstate", () => {
+    if (here() === place.value || mayLeave()) place.value = here();
+    else history.pushState(null, "", place.value);
+  });
+  addEventListener("beforeunload", (event) => hasUnsaved() && event.preventDefault());
   document.addEventListener("click", (event) => {
     const link = event.target instanceof Element ? event.target.closest("a") : null;
     if (!link || event.defaultPrevented || event.button || event.ctrlKey || event.metaKey || event.shiftKey) return;
     if (link.origin !== location.origin || !link.pathname.startsWith(`${BASE}/`) || link.target || link.download) return;
     event.preventDefault();
-    go(link.pathname + link.search + link.hash);
+    if (mayLeave()) go(link.pathname + link.search + link.hash);
   });
 }
 

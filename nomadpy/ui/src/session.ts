@@ -11,7 +11,17 @@ export type Theme = "auto" | "light" | "dark";
 /** All namespaces that the token may see. */
 export const EVERY = "*";
 
+/** The response of /ui/api/permissions. */
+export interface Permissions {
+  Unrestricted: boolean;
+  Cluster: string[];
+  /** Every namespace that the token can see. */
+  Namespaces: Record<string, string[]>;
+}
+
 export const session = {
+  /** Undefined if they could not be read. */
+  permissions: signal<Permissions | undefined>(undefined),
   token: signal(sessionStorage.getItem(TOKEN) ?? ""),
   namespace: signal(sessionStorage.getItem(NAMESPACE) ?? EVERY),
   /** "" is the region of the agent that serves the UI. Links from Nomad's CLI name another one with ?region=. */
@@ -19,12 +29,18 @@ export const session = {
   theme: signal((localStorage.getItem(THEME) as Theme | null) ?? "auto"),
 };
 
-/** The given namespace, or else the selected one, or else the default. */
-export const namespaceOr = (given: string): string => given || (session.namespace.value === EVERY ? "default" : session.namespace.value);
+/** The given namespace, or else the selected one, or else the default one. A token that cannot see that gets its first namespace. */
+export function namespaceOr(given: string): string {
+  if (given) return given;
+  if (session.namespace.value !== EVERY) return session.namespace.value;
+  const visible = Object.keys(session.permissions.value?.Namespaces ?? {});
+  return visible.includes("default") ? "default" : (visible[0] ?? "default");
+}
 
 export function setToken(secret: string): void {
   if (secret) sessionStorage.setItem(TOKEN, secret);
   else sessionStorage.removeItem(TOKEN);
+  chooseNamespace(EVERY);
   session.token.value = secret;
 }
 

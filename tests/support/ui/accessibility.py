@@ -26,8 +26,11 @@ def serious_problems(page):
     return problems
 
 
-def check_appearance(page, name):
-    """Check a page in its current state. If NOMADPY_SCREENSHOTS names a directory, also save it there in both themes and widths."""
+def check_appearance(page, name, *, allow_problems=False):
+    """Check a page in its current state. If NOMADPY_SCREENSHOTS names a directory, also save it there in both themes and widths.
+
+    allow_problems: parts of the page may fail to load, as they do during an outage.
+    """
     expect(page.locator(".loading")).to_have_count(0)
     desktop = page.viewport_size
     for device, size in (("phone", {"width": 360, "height": 700}), ("desktop", desktop)):
@@ -37,6 +40,6 @@ def check_appearance(page, name):
                 page.emulate_media(color_scheme=theme)
                 page.screenshot(path=f"{directory}/{name}-{device}-{theme}.png", full_page=True)
         assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
-    assert page.locator(".problem").all_inner_texts() == []
+    assert allow_problems or page.locator(".problem").all_inner_texts() == []
     problems = serious_problems(page)
     assert not problems, "\n".join(problems)

@@ -8,10 +8,18 @@ export const DEFAULT_WAIT_MS = 30_000;
 /** A failed request. `status` is 0 if the agent was unreachable, so a write may or may not have happened. */
 export class ApiError extends Error {
   readonly status: number;
+  /** Identifies a case that the UI handles, or is "". */
+  readonly subcode: string;
 
-  constructor(status: number, message: string) {
+  constructor(status: number, message: string, subcode = "") {
     super(message);
     this.status = status;
+    this.subcode = subcode;
+  }
+
+  /** Whether a conditional write failed, because the object is not the version that it expected. */
+  get isConflict(): boolean {
+    return this.subcode === "stale-index" || this.subcode === "stale-plan";
   }
 }
 
@@ -60,7 +68,7 @@ export async function fetchRaw(url: string, options: Options = {}): Promise<Resp
   const waitMs = options.waitMs ?? DEFAULT_WAIT_MS;
   const limits = [options.signal, waitMs ? AbortSignal.timeout(waitMs) : undefined];
   const signals = limits.filter((one) => one !== undefined);
-  const headers: Record<string, string> = {};
+  const headers: Record<string, string> = { "X-Nomadpy-Error": "wanted" };
   const token = options.token ?? session.token.value;
   if (token) headers["X-Nomad-Token"] = token;
   if (options.body !== undefined) headers["Content-Type"] = "application/json";
@@ -79,10 +87,12 @@ export async function fetchRaw(url: string, options: Options = {}): Promise<Resp
     throw new ApiError(0, late ? `the request timed out after ${waitMs / 1000} seconds` : "the agent is unreachable");
   }
   if (!response.ok) {
+    // The body of a variable's conflict is the current variable, including its secrets.
+    if (response.status === 409 && url.startsWith("/v1/var/")) throw new ApiError(409, "the variable has changed or is locked", "stale-index");
     const said = (await response.text().catch(() => "")).trim();
     const text = said || response.statusText || `status ${response.status}`;
     const reason = response.headers.get("X-Nomadpy-Reason") ?? "";
-    throw new ApiError(response.status, response.status === 403 ? whyRefused(reason, text) : text);
+    throw new ApiError(response.status, response.status === 403 ? whyRefused(reason, text) : text, response.headers.get("X-Nomadpy-Error-Subcode") ?? "");
   }
   return response;
 }

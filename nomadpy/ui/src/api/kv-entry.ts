@@ -1,4 +1,5 @@
 /** KV entries in the API's format. Flags stay text, because they can exceed JavaScript's safe integers. */
+import { base64Of } from "../base64.ts";
 
 export interface Entry {
   Key: string;
@@ -29,8 +30,7 @@ export function textOf(entry: Entry): string | undefined {
 /** Return the entry with a new value. Browsers normalize line endings in a text area, so this restores CRLF. */
 export function withText(entry: Entry, text: string): Entry {
   const restored = textOf(entry)?.includes("\r\n") ? text.replace(/\r?\n/g, "\r\n") : text;
-  const binary = Array.from(new TextEncoder().encode(restored), (byte) => String.fromCharCode(byte)).join("");
-  return { ...entry, Value: btoa(binary) };
+  return { ...entry, Value: base64Of(restored) };
 }
 
 /** Return a transaction that writes or deletes the entry only if its ModifyIndex has not changed. */

@@ -28,6 +28,8 @@ export interface Live<T> {
   data: T | undefined;
   /** Why the last read failed. `data` may still hold what was read before. */
   error: ApiError | undefined;
+  /** When `data` was read. */
+  readMs: number;
   nextToken: string;
   reload: () => void;
 }
@@ -40,9 +42,10 @@ class Resource {
   error: ApiError | undefined;
   index = 0;
   nextToken = "";
-  readonly listeners = new Set<() => void>();
+  readMs = 0;
+  /** The topics of each component that shows it. */
+  readonly listeners = new Map<() => void, string[]>();
   private readonly url: string;
-  readonly topics: string[];
   /** The durations of the last two fetches. One slow fetch, such as while the page loads, does not delay updates. */
   private readsMs = [0, 0];
   private endedMs = -Infinity;
@@ -51,14 +54,19 @@ class Resource {
   isBlocking = false;
   private timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(url: string, topics: string[]) {
+  constructor(url: string) {
     this.url = url;
-    this.topics = topics;
+  }
+
+  get topics(): string[] {
+    return [...this.listeners.values()].flat();
   }
 
   /** Schedule a refetch, coalescing repeated calls. A denied request is retried only on demand or after the token changes. */
   refresh(asked = false): void {
     if (this.error?.status === 403 && !asked) return;
+    // A blocking query could take 45 seconds to notice an outage.
+    if (asked && this.isBlocking) this.stop();
     if (this.reading) this.again = true;
     else this.timer ??= setTimeout(() => void this.read(), pauseMs(Math.min(...this.readsMs), performance.now() - this.endedMs));
   }
@@ -80,6 +88,7 @@ class Resource {
       if (control.signal.aborted) return;
       [this.data, this.index, this.nextToken] = [reply.data, reply.index, reply.nextToken];
       this.error = undefined;
+      this.readMs = Date.now();
     } catch (cause) {
       if (control.signal.aborted) return;
       this.error = cause instanceof ApiError ? cause : new ApiError(0, String(cause));
@@ -87,7 +96,7 @@ class Resource {
     this.endedMs = performance.now();
     if (!waitS) this.readsMs = [this.readsMs[1]!, this.endedMs - began];
     this.reading = undefined;
-    this.listeners.forEach((tell) => tell());
+    this.listeners.forEach((_topics, tell) => tell());
     if (this.again) this.refresh();
     // No event announces that the network is back, such as after a switch to a VPN.
     else if (this.error?.status === 0 && this.listeners.size) this.timer ??= setTimeout(() => void this.read(), RETRY_MS);
@@ -99,6 +108,7 @@ class Resource {
 
   stop(): void {
     clearTimeout(this.timer);
+    this.timer = undefined;
     this.reading?.abort();
     this.reading = undefined;
     this.isBlocking = false;
@@ -117,8 +127,8 @@ class Feed {
 
   take(url: string, topics: string[], listener: () => void): Resource {
     const found = this.resources.get(url);
-    const resource = found ?? new Resource(url, topics);
-    resource.listeners.add(listener);
+    const resource = found ?? new Resource(url);
+    resource.listeners.set(listener, topics);
     if (!found) this.resources.set(url, resource);
     if (!resource.isReading) void resource.read();
     this.plan();
@@ -175,7 +185,7 @@ class Feed {
     }
   }
 
-  private used(): Resource[] {
+  used(): Resource[] {
     return [...this.resources.values()].filter((resource) => resource.listeners.size > 0);
   }
 
@@ -298,6 +308,9 @@ class Feed {
 
 const feed = new Feed();
 
+/** Refetch everything on screen, including what was denied. */
+export const refreshAll = (): void => feed.used().forEach((resource) => resource.refresh(true));
+
 /**
  * Fetch a route and keep it up to date while the component is mounted. A null url fetches nothing, and empty topics (see
  * topics.ts) fetch once.
@@ -316,6 +329,7 @@ export function useLive<T>(url: string | null, topics: string[]): Live<T> {
   return {
     data: resource?.data as T | undefined,
     error: resource?.error,
+    readMs: resource?.readMs ?? 0,
     nextToken: resource?.nextToken ?? "",
     reload: () => resource?.refresh(true),
   };

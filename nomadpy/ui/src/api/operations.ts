@@ -10,7 +10,12 @@ export interface Printed {
   Consent?: string;
   /** From a deployment's dry run. Send them back to deploy exactly that plan. */
   Seals?: object[];
+  /** From a rollback's dry run. Send it back to roll back only from that state. */
+  Revision?: string;
 }
+
+/** The timeout for an operation, which the agent limits to two minutes. */
+export const OPERATION_MS = 150_000;
 
 export const operation = (name: string, subject: string, namespace: string, query: Record<string, number | string | undefined> = {}): string =>
   withQuery(path`/ui/api/${name}/${subject}`, { namespace, ...query });

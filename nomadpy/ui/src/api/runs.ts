@@ -69,6 +69,8 @@ export function startRun(url: string, form: FormData, key: string, signal: Abort
     request.setRequestHeader("Idempotency-Key", key);
     if (session.token.value) request.setRequestHeader("X-Nomad-Token", session.token.value);
     request.upload.onprogress = (event) => onProgress(event.loaded / event.total);
+    // Once the servers have the whole request, aborting would only hide the run that it starts.
+    request.upload.onload = () => (signal.onabort = null);
     request.onload = () => (request.status === 200 ? resolve(JSON.parse(request.responseText)) : reject(new ApiError(request.status, request.responseText)));
     request.onerror = () => reject(new ApiError(0, "The connection was lost. Trying again will not start a second run."));
     request.onabort = () => reject(signal.reason);

@@ -1,17 +1,19 @@
 /** Toast notifications, which screen readers also announce. */
 import { signal } from "@preact/signals";
+import { WithCode } from "./with-code.tsx";
 
 interface News {
   id: number;
   text: string;
-  kind: "good" | "bad";
+  /** Only good news disappears by itself. */
+  kind: "good" | "note" | "bad";
 }
 
 const SHOWN_MS = 6000;
 const news = signal<News[]>([]);
 let count = 0;
 
-export function announce(text: string, kind: "good" | "bad" = "good"): void {
+export function announce(text: string, kind: News["kind"] = "good"): void {
   const id = ++count;
   news.value = [...news.value.slice(-2), { id, text, kind }];
   if (kind === "good") setTimeout(() => dismiss(id), SHOWN_MS);
@@ -26,7 +28,7 @@ export function Announcements() {
     <div class="toasts" role="status" aria-live="polite">
       {news.value.map((one) => (
         <p key={one.id} data-kind={one.kind}>
-          <span>{one.text}</span>
+          <span><WithCode text={one.text} /></span>
           <button type="button" aria-label="Dismiss" onClick={() => dismiss(one.id)}>
             ×
           </button>

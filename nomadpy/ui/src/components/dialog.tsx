@@ -1,146 +1,168 @@
-/** Confirmation dialogs. They trap keyboard focus and close on Escape. */
-import { useSignal } from "@preact/signals";
-import type { ComponentChildren } from "preact";
-import { useEffect, useId, useRef } from "preact/hooks";
-import { ApiError, remove } from "../api/client.ts";
+/**
+ * Dialogs, and the buttons that open them. An open dialog keeps the action that it was opened with, whatever happens on the page behind it.
+ * It traps keyboard focus and closes on Escape.
+ */
+import { signal, useSignal } from "@preact/signals";
+import type { ComponentChildren, VNode } from "preact";
+import { useId, useLayoutEffect, useRef } from "preact/hooks";
+import { remove, withQuery } from "../api/client.ts";
+import { explain } from "../errors.ts";
+import { type Need, scopeName, useAllowed } from "../permissions.ts";
+import { session } from "../session.ts";
+import { confirmDiscard } from "../unsaved.ts";
 import { announce } from "./announce.tsx";
+import { type FormProps, FormView, useForm } from "./form.tsx";
 
 interface DialogProps {
   title: string;
   children?: ComponentChildren;
   close: () => void;
+  /** Return false to ignore Escape. */
+  mayClose?: () => boolean;
 }
 
 /** A modal window; its parent shows it while it is open. */
-export function Dialog({ title, children, close }: DialogProps) {
+export function Dialog({ title, children, close, mayClose }: DialogProps) {
   const element = useRef<HTMLDialogElement>(null);
   const id = useId();
-  useEffect(() => {
+  useLayoutEffect(() => {
     const before = document.activeElement;
-    element.current?.showModal();
+    const dialog = element.current;
+    dialog?.showModal();
     return () => {
+      // The page is inert, and cannot take the focus, until the dialog has closed.
+      dialog?.close();
       if (before instanceof HTMLElement) before.focus();
     };
   }, []);
+  // Browsers close a dialog on a second Escape even if its cancel event is prevented, so this reopens it instead.
+  const onClose = () => {
+    if (element.current?.isConnected && mayClose?.() === false) element.current.showModal();
+    else close();
+  };
   return (
-    <dialog ref={element} aria-labelledby={id} onClose={close}>
+    <dialog ref={element} aria-labelledby={id} onClose={onClose}>
       <h2 id={id}>{title}</h2>
       {children}
     </dialog>
   );
 }
 
-export interface ActionProps {
+const current = signal<VNode | undefined>(undefined);
+let openedCount = 0;
+
+/** Rendered once, by the app shell. */
+export const OpenDialog = () => current.value ?? null;
+
+export function closeDialog(): void {
+  current.value = undefined;
+}
+
+/** Replace the open dialog, if there is one. */
+function open(render: (key: number, close: () => void) => VNode): void {
+  const key = ++openedCount;
+  current.value = render(key, () => key === openedCount && closeDialog());
+}
+
+export function showMessage(title: string, content: ComponentChildren): void {
+  open((key, close) => (
+    <Dialog key={key} title={title} close={close}>
+      {content}
+      <div class="buttons">
+        <button type="button" class="primary" onClick={close}>
+          Done
+        </button>
+      </div>
+    </Dialog>
+  ));
+}
+
+type DialogFormProps<Values, Loaded> = FormProps<Values, Loaded> & {
+  /** The namespace of the object, which the dialog shows. */
+  namespace?: string | undefined;
+};
+
+export function showForm<Values = object, Loaded = undefined>(title: string, props: DialogFormProps<Values, Loaded>): void {
+  open((key, close) => <DialogForm key={key} title={title} props={props} close={close} />);
+}
+
+function DialogForm<Values, Loaded>({ title, props, close }: { title: string; props: DialogFormProps<Values, Loaded>; close: () => void }) {
+  const done = () => {
+    close();
+    props.done?.();
+  };
+  const control = useForm({ ...props, done });
+  const mayClose = () => (control.isBusy ? Boolean(props.whileRunning) : !control.isChanged() || confirmDiscard());
+  const place = [props.namespace && scopeName(props.namespace), session.region.value && `region ${session.region.value}`].filter(Boolean);
+  return (
+    <Dialog title={title} close={close} mayClose={mayClose}>
+      {place.length > 0 && <p class="target">In {place.join(", ")}</p>}
+      <FormView {...props} control={control} cancel={close} />
+    </Dialog>
+  );
+}
+
+export interface ButtonProps {
   label: string;
   /** The accessible name, for when the label alone is ambiguous. */
-  name?: string;
-  /**
-   * Perform the action. The signal fires if the user cancels. The result appears as a toast, and an error appears in the
-   * dialog, or as a toast if there is none.
-   */
-  run: (signal: AbortSignal) => Promise<string | void>;
-  /** A confirmation question to ask first. */
+  name?: string | undefined;
+  /** The button is hidden unless the token has this capability in `namespace`, for `subject`. See `useAllowed`. */
+  needs: Need;
+  namespace?: string | undefined;
+  subject?: string | undefined;
+  /** The dialog's title. Without it, the action runs immediately. */
   ask?: string;
-  /** Fetch what the dialog shows each time it opens. Until that succeeds, nothing can be typed or confirmed. */
-  load?: (signal: AbortSignal) => Promise<unknown>;
-  /** The confirm button's label, if it differs. */
-  confirm?: string;
-  children?: ComponentChildren;
-  danger?: boolean;
   primary?: boolean;
   disabled?: boolean;
 }
 
-/** A button that changes the cluster. It is disabled while the request is in progress. */
-export function Action({ label, name, run, ask, load, confirm = label, children, danger, primary, disabled }: ActionProps) {
-  const open = useSignal(false);
-  const ready = useSignal(false);
-  const busy = useSignal(false);
-  const failure = useSignal("");
-  const control = useRef(new AbortController());
-  const close = () => {
-    open.value = false;
-    control.current.abort();
-  };
-  const show = () => {
-    const { signal } = (control.current = new AbortController());
-    [open.value, ready.value] = [true, !load];
-    load?.(signal).then(
-      () => signal.aborted || (ready.value = true),
-      (cause: Error) => signal.aborted || (failure.value = cause.message),
-    );
-  };
-  const act = async () => {
-    const { signal } = (control.current = new AbortController());
-    busy.value = true;
-    failure.value = "";
+/** A button that changes the cluster. */
+export function Action<Values = object, Loaded = undefined>(props: ButtonProps & FormProps<Values, Loaded>) {
+  const { label, ask, danger, primary } = props;
+  const isBusy = useSignal(false);
+  const isAllowed = useAllowed(props.needs, props.namespace, props.subject);
+  const runNow = async () => {
+    isBusy.value = true;
     try {
-      const said = await run(signal);
-      open.value = false;
-      if (said) announce(said);
+      const result = await props.run({} as Values, undefined as Loaded, { signal: new AbortController().signal, report: () => {}, consent: "" });
+      if (result) announce(result);
     } catch (cause) {
-      if (signal.aborted) return;
-      const text = cause instanceof ApiError || cause instanceof Error ? cause.message : String(cause);
-      failure.value = text;
-      if (!open.value) announce(`${label}: ${text}`, "bad");
+      announce(`${label}: ${explain(cause)}`, "bad");
     } finally {
-      busy.value = false;
+      isBusy.value = false;
     }
   };
-  const kind = danger ? "danger" : primary ? "primary" : undefined;
+  if (!isAllowed) return null;
   return (
-    <>
-      <button
-        type="button"
-        class={kind}
-        aria-label={name}
-        disabled={disabled || (busy.value && !ask)}
-        onClick={() => {
-          failure.value = "";
-          if (ask) show();
-          else void act();
-        }}
-      >
-        {label}
-      </button>
-      {open.value && (
-        <Dialog title={ask ?? label} close={close}>
-          <form
-            onSubmit={(event) => {
-              event.preventDefault();
-              void act();
-            }}
-          >
-            {ready.value ? children : !failure.value && <p class="quiet loading">Loading…</p>}
-            {failure.value && (
-              <p class="failure" role="alert">
-                {failure.value}
-              </p>
-            )}
-            <div class="buttons">
-              <button type="button" onClick={close}>
-                Cancel
-              </button>
-              <button type="submit" class={danger ? "danger" : "primary"} disabled={busy.value || !ready.value}>
-                {busy.value ? "Working…" : confirm}
-              </button>
-            </div>
-          </form>
-        </Dialog>
-      )}
-    </>
+    <button
+      type="button"
+      class={danger ? "danger" : primary ? "primary" : undefined}
+      aria-label={props.name}
+      disabled={props.disabled || isBusy.value}
+      onClick={() => (ask ? showForm(ask, { confirm: label, ...props }) : void runNow())}
+    >
+      {label}
+    </button>
   );
 }
 
-/** A confirmed DELETE request. The children state its consequences. */
-export function DeleteAction({ what, url, done, children }: { what: string; url: string; done: () => void; children: ComponentChildren }) {
+interface DeleteProps extends Pick<ButtonProps, "needs" | "namespace" | "subject"> {
+  what: string;
+  url: string;
+  /** The ModifyIndex that the user sees, if the route supports check-and-set. */
+  version?: number | undefined;
+  done: () => void;
+  /** The consequences. */
+  children: ComponentChildren;
+}
+
+export function DeleteAction({ what, url, version, children, ...props }: DeleteProps) {
   const run = async () => {
-    await remove(url);
-    done();
+    await remove(withQuery(url, { cas: version }));
     return `Deleted ${what}`;
   };
   return (
-    <Action label="Delete" name={`Delete ${what}`} danger ask={`Delete ${what}?`} run={run}>
+    <Action {...props} label="Delete" name={`Delete ${what}`} danger ask={`Delete ${what}?`} run={run}>
       <p>{children}</p>
     </Action>
   );

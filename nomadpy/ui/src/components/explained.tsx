@@ -5,6 +5,7 @@ import { nodeLink } from "../router.ts";
 import { Box } from "./page.tsx";
 import { Mark } from "./status.tsx";
 import { Table } from "./table.tsx";
+import { WithCode } from "./with-code.tsx";
 
 export function Explained({ explanation }: { explanation: Explanation }) {
   return (
@@ -24,7 +25,7 @@ export function Explained({ explanation }: { explanation: Explanation }) {
           {(group.Suggestions ?? []).length > 0 && (
             <ul class="suggestions">
               {group.Suggestions!.map((text) => (
-                <li key={text}>{text}</li>
+                <li key={text}><WithCode text={text} /></li>
               ))}
             </ul>
           )}

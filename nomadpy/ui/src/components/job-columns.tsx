@@ -6,6 +6,7 @@ import { sentence } from "../format.ts";
 import { countsOf, stateOf } from "../health.ts";
 import { Status } from "./status.tsx";
 import type { Column } from "./table.tsx";
+import { WithCode } from "./with-code.tsx";
 
 /** The top-level jobs that have a metadata key. */
 export const useMarkedJobs = (key: string, namespace: string) =>
@@ -16,7 +17,7 @@ export const HEALTH: Column<JobStub> = {
   cell: (job) => (
     <>
       <Status status={stateOf(job)} />
-      {job.Health && <div class="hint wrap">{sentence(job.Health.Reason) || countsOf(job.Health)}</div>}
+      {job.Health && <div class="hint wrap"><WithCode text={sentence(job.Health.Reason) || countsOf(job.Health)} /></div>}
     </>
   ),
 };

@@ -1,35 +1,47 @@
 /** An action whose confirmation shows an operation's dry run. It cannot be confirmed if the dry run fails. */
-import { useSignal } from "@preact/signals";
-import { get, put } from "../api/client.ts";
-import type { Printed } from "../api/operations.ts";
-import { Action, type ActionProps } from "./dialog.tsx";
+import type { ComponentChildren } from "preact";
+import { get } from "../api/client.ts";
+import { OPERATION_MS, type Printed } from "../api/operations.ts";
+import { WithCode } from "./with-code.tsx";
+import { Action, type ButtonProps } from "./dialog.tsx";
+import { Warning } from "./form.tsx";
 
-interface Props extends Omit<ActionProps, "run"> {
+interface Props extends ButtonProps {
+  confirm: string;
   planUrl: string;
-  planBody?: object;
-  /** Replaces the dry run's output. */
-  describe?: (plan: Printed) => string;
-  run: (plan?: Printed) => Promise<string | void>;
+  run: (plan: Printed) => Promise<string>;
+  children?: ComponentChildren;
 }
 
-export function PlannedAction({ planUrl, planBody, describe = (plan) => plan.Output, children, run, ...action }: Props) {
-  const plan = useSignal<Printed | undefined>(undefined);
-  const fetchPlan = (signal: AbortSignal) => (planBody ? put<Printed>(planUrl, planBody, { signal, waitMs: 150_000 }) : get<Printed>(planUrl, { signal, waitMs: 150_000 }));
+export function PlannedAction({ planUrl, children, run, ...action }: Props) {
   return (
-    <Action {...action} run={() => run(plan.value)} load={async (signal) => (plan.value = await fetchPlan(signal))}>
-      {children}
-      {plan.value?.Warnings && <p class="failure after">{plan.value.Warnings}</p>}
-      <pre class="block after" tabIndex={0} role="region" aria-label="Plan">
-        {plan.value && describe(plan.value)}
+    <Action {...action} load={(signal) => get<Printed>(planUrl, { signal, waitMs: OPERATION_MS })} run={(_values, plan) => run(plan)}>
+      {(_fields, plan) => (
+        <>
+          {children}
+          <PlanDetails plan={plan} />
+        </>
+      )}
+    </Action>
+  );
+}
+
+/** Warnings are red only if the plan loses data. */
+export function PlanDetails({ plan }: { plan: Printed }) {
+  return (
+    <>
+      {plan.Warnings && (plan.Consent ? <p class="failure"><WithCode text={plan.Warnings} /></p> : <Warning text={plan.Warnings} />)}
+      <pre class="block" tabIndex={0} role="region" aria-label="Plan">
+        {plan.Output}
       </pre>
-      {plan.value?.Diff && (
-        <details class="after">
+      {plan.Diff && (
+        <details>
           <summary>Job diff</summary>
           <pre class="block after" tabIndex={0} role="region" aria-label="Job diff">
-            {plan.value.Diff}
+            {plan.Diff}
           </pre>
         </details>
       )}
-    </Action>
+    </>
   );
 }

@@ -4,6 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useAccess } from "../access.ts";
 import type { ApiError } from "../api/client.ts";
 import type { Live } from "../api/live.ts";
+import { clockTime } from "../format.ts";
 import { BASE, SIGN_IN } from "../router.ts";
 import { session } from "../session.ts";
 
@@ -93,7 +94,7 @@ export function Loaded<T>({ live, children }: { live: Live<T>; children: (data: 
   if (live.data !== undefined && live.error?.status !== 404 && live.error?.status !== 403) {
     return (
       <>
-        {live.error && <p class="stale">This data may be stale: {live.error.message}</p>}
+        {live.error && <p class="stale">Not updated since {clockTime(live.readMs)}: {live.error.message}</p>}
         {children(live.data)}
       </>
     );

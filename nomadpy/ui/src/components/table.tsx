@@ -57,6 +57,7 @@ export function Table<T>(props: TableProps<T>) {
   const [order, setOrder] = useSetting("sort", props.order ?? "", props.inUrl);
   const [words, setWords] = useSetting("q", "", props.inUrl);
   const [page, setPage] = useSetting("page", "1", props.inUrl);
+  const many = what.endsWith("y") && !/[aeou]y$/.test(what) ? `${what.slice(0, -1)}ies` : `${what}s`;
   const Provider = props.provider ?? Unwrapped;
   const descending = order.startsWith("-");
   const by = columns.find((column) => column.title === order.replace(/^-/, ""));
@@ -76,8 +77,8 @@ export function Table<T>(props: TableProps<T>) {
           {text && rows.length > 0 && (
             <input
               type="search"
-              placeholder={`Filter ${what}s`}
-              aria-label={`Filter ${what}s`}
+              placeholder={`Filter ${many}`}
+              aria-label={`Filter ${many}`}
               value={words}
               onInput={(event) => {
                 setWords(event.currentTarget.value);
@@ -89,15 +90,15 @@ export function Table<T>(props: TableProps<T>) {
         </div>
       )}
       {rows.length === 0 ? (
-        (props.empty ?? <Empty title={`No ${what}s`} />)
+        (props.empty ?? <Empty title={`No ${many}`} />)
       ) : found.length === 0 ? (
-        <Empty certain title={`No ${what}s match "${words}"`}>
+        <Empty certain title={`No ${many} match "${words}"`}>
           <button type="button" onClick={() => setWords("")}>
             Show all {rows.length}
           </button>
         </Empty>
       ) : (
-        <div class="table-scroll" tabIndex={0} role="region" aria-label={`Table of ${what}s`}>
+        <div class="table-scroll" tabIndex={0} role="region" aria-label={`Table of ${many}`}>
           <table>
             <thead>
               <tr>
@@ -141,7 +142,7 @@ export function Table<T>(props: TableProps<T>) {
             Previous
           </button>
           <span>
-            Page {shown.page + 1} of {shown.pages}, {plural(found.length, what)}
+            Page {shown.page + 1} of {shown.pages}, {plural(found.length, what, many)}
           </span>
           <button type="button" disabled={shown.page >= shown.pages - 1} onClick={() => setPage(String(shown.page + 2))}>
             Next

@@ -4,16 +4,16 @@ import { useSignal } from "@preact/signals";
 import { ListChecks } from "lucide-preact";
 import { useMemo } from "preact/hooks";
 import { ApiError, put, withQuery } from "../api/client.ts";
-import { announce } from "../components/announce.tsx";
+import { NamespaceChoice } from "../components/field.tsx";
+import { useForm, Warning } from "../components/form.tsx";
 import { Empty } from "../components/states.tsx";
-import { Mark } from "../components/status.tsx";
 import { errorsIn, isJson } from "../job-plan.ts";
 import { go, jobLink } from "../router.ts";
 import { CodeEditor } from "./code-editor.tsx";
-import { ComposeForm, isCompose } from "./compose-form.tsx";
+import { isCompose, NewApplicationForm } from "./compose-form.tsx";
 import { assignments, inputVariables, variableFile } from "./hcl.ts";
-import { PlanView } from "./plan-view.tsx";
 import { parse, type Planned, planOf } from "./plan.ts";
+import { PlanView } from "./plan-view.tsx";
 import { VariablesForm } from "./variables-form.tsx";
 
 export { CodeEditor };
@@ -24,85 +24,81 @@ interface EditorProps {
   variables?: string;
   /** The namespace for job files that do not set one. */
   namespace: string;
-  cancel?: () => void;
+  /** The job to update. Without it, the job must not exist yet. */
+  existing?: { id: string; cancel: () => void };
 }
 
-export function JobEditor({ source, variables = "", namespace, cancel }: EditorProps) {
-  const text = useSignal(source);
-  const values = useSignal(useMemo(() => assignments(variables), []));
-  const planned = useSignal<{ inputs: string; result: Planned } | undefined>(undefined);
-  const failure = useSignal("");
-  const busy = useSignal(false);
-  const declared = useMemo(() => (isJson(text.value) ? [] : inputVariables(text.value)), [text.value]);
-  const file = variableFile(values.value);
-  // A plan is void as soon as its inputs change, even if that happens while it is being computed.
-  const inputs = JSON.stringify([text.value, file]);
-  const found = planned.value?.inputs === inputs ? planned.value.result : undefined;
+export function JobEditor({ source, variables = "", namespace, existing }: EditorProps) {
+  const initial = useMemo(() => ({ text: source, assigned: [...assignments(variables)], namespace }), []);
+  type Values = typeof initial;
+  const planned = useSignal<{ values: Values; result: Planned } | undefined>(undefined);
+  const fileOf = (values: Values) => variableFile(new Map(values.assigned));
 
-  const attempt = async (what: () => Promise<void>) => {
-    busy.value = true;
-    failure.value = "";
-    try {
-      await what();
-    } catch (cause) {
-      failure.value = cause instanceof Error ? cause.message : String(cause);
-    } finally {
-      busy.value = false;
+  const plan = async (values: Values) => {
+    planned.value = undefined;
+    const result = await planOf(values.text, fileOf(values), values.namespace);
+    const target = `job ${result.job["ID"]} in namespace ${result.namespace}`;
+    if (!existing && result.plan.JobModifyIndex) throw new Error(`The ${target} already exists. Choose another name, or edit it on its Definition tab.`);
+    if (existing && (result.job["ID"] !== existing.id || result.namespace !== namespace)) {
+      throw new Error(`This file describes the ${target}, but you are editing ${existing.id} in namespace ${namespace}. To create another job, use New job.`);
     }
+    planned.value = { values, result };
   };
-  const plan = () =>
-    attempt(async () => {
-      planned.value = undefined;
-      planned.value = { inputs, result: await planOf(text.value, file, namespace) };
-    });
-  const run = ({ job, namespace: place, plan: seen }: Planned) =>
-    attempt(async () => {
-      const submission = { Source: text.value, Format: isJson(text.value) ? "json" : "hcl2", Variables: file };
-      const body = { Job: job, EnforceIndex: true, JobModifyIndex: seen.JobModifyIndex, Submission: submission };
-      await put(withQuery("/v1/jobs", { namespace: place }), body);
-      announce(`Submitted ${String(job["Name"] ?? job["ID"])}`);
-      go(jobLink(String(job["ID"]), place));
-      cancel?.();
-    });
-  const check = async (current: string): Promise<Diagnostic[]> => {
+  /** The first submission plans, and the second one runs that plan. */
+  const run = async (values: Values) => {
+    if (planned.value?.values !== values) return void (await plan(values));
+    const { job, namespace: target, plan: seen } = planned.value.result;
+    const submission = { Source: values.text, Format: isJson(values.text) ? "json" : "hcl2", Variables: fileOf(values) };
     try {
-      if (current.trim()) await parse(current, file, namespace);
+      await put(withQuery("/v1/jobs", { namespace: target }), { Job: job, EnforceIndex: true, JobModifyIndex: seen.JobModifyIndex, Submission: submission });
+    } catch (cause) {
+      if (!(cause instanceof ApiError && cause.isConflict)) throw cause;
+      await plan(values);
+      throw new Error("Not saved, because someone else changed this job after you planned it. Review the new plan, which shows what your file would undo.");
+    }
+    go(jobLink(String(job["ID"]), target));
+    return `Submitted ${String(job["Name"] ?? job["ID"])}`;
+  };
+  const name = existing ? "job-edit" : "job-new";
+  const form = useForm({ form: name, initial, run });
+  const { values } = form.state!;
+  const { text, assigned } = form.fields;
+  // A plan is void as soon as its inputs change, even if that happens while it is being computed.
+  const current = planned.value?.values === values ? planned.value.result : undefined;
+  const declared = useMemo(() => (isJson(values.text) ? [] : inputVariables(values.text)), [values.text]);
+  const planAgain = () => {
+    if (form.isBusy) return;
+    planned.value = undefined;
+    void form.submit();
+  };
+  const check = async (typed: string): Promise<Diagnostic[]> => {
+    try {
+      if (typed.trim()) await parse(typed, fileOf(values), values.namespace);
       return [];
     } catch (cause) {
       // Planning reports any other failure, such as a missing permission.
       if (cause instanceof ApiError && cause.status !== 400) return [];
-      return errorsIn(current, (cause as Error).message).map((error) => ({ ...error, severity: "error" }));
+      return errorsIn(typed, (cause as Error).message).map((error) => ({ ...error, severity: "error" }));
     }
   };
 
-  if (!cancel && isCompose(text.value)) return <ComposeForm source={text.value} namespace={namespace} />;
+  if (!existing && isCompose(values.text)) return <NewApplicationForm source={values.text} namespace={values.namespace} />;
   return (
-    <div class="editor">
+    <div class="editor" data-form={name}>
       <div>
-        <CodeEditor
-          label="Job file (HCL or JSON)"
-          source={source}
-          change={(value) => ([text.value, failure.value] = [value, ""])}
-          check={check}
-          checkKey={file}
-          submit={() => void plan()}
-        />
-        {failure.value && (
-          <p class="failure" role="alert">
-            {failure.value.replaceAll("<nil>: ", "")}
-          </p>
-        )}
+        <CodeEditor label="Job file (HCL or JSON)" source={source} change={(typed) => (text.value = typed)} check={check} checkKey={fileOf(values)} submit={planAgain} />
+        {form.messages}
         <div class="buttons">
-          <button type="button" class={found ? undefined : "primary"} disabled={busy.value || !text.value.trim()} onClick={() => void plan()}>
-            {busy.value && !found ? "Planning…" : "Plan"}
+          <button type="button" class={current ? undefined : "primary"} disabled={form.isBusy || !values.text.trim()} onClick={planAgain}>
+            {form.isBusy && !current ? "Planning…" : "Plan"}
           </button>
-          {found && (
-            <button type="button" class="primary" disabled={busy.value} onClick={() => void run(found)}>
-              {busy.value ? "Submitting…" : "Run job"}
+          {current && (
+            <button type="button" class="primary" disabled={form.isBusy} onClick={() => void form.submit()}>
+              {form.isBusy ? "Submitting…" : "Run job"}
             </button>
           )}
-          {cancel && (
-            <button type="button" onClick={cancel}>
+          {existing && (
+            <button type="button" disabled={form.isBusy} onClick={existing.cancel}>
               Cancel
             </button>
           )}
@@ -110,15 +106,15 @@ export function JobEditor({ source, variables = "", namespace, cancel }: EditorP
         </div>
       </div>
       <div>
-        {declared.length > 0 && <VariablesForm variables={declared} values={values.value} change={(next) => (values.value = next)} />}
-        {found && !cancel && found.plan.JobModifyIndex > 0 && (
-          <p class="notice">
-            <Mark tone="warning" />
-            <span>Job {String(found.job["ID"])} already exists. Running this file updates it.</span>
-          </p>
+        {!existing && (
+          <div class="box form">
+            <NamespaceChoice value={form.fields.namespace} needs="register-job" />
+          </div>
         )}
-        {found ? (
-          <PlanView planned={found} />
+        {declared.length > 0 && <VariablesForm variables={declared} values={new Map(values.assigned)} change={(next) => (assigned.value = [...next])} />}
+        {current && current.namespace !== values.namespace && <Warning text={`The file sets its own namespace, so this job will run in ${current.namespace}.`} />}
+        {current ? (
+          <PlanView planned={current} />
         ) : (
           <div class="box">
             <Empty certain icon={ListChecks} title="Plan before you run">

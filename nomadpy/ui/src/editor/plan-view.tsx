@@ -1,9 +1,10 @@
 /** What a planned job would change. */
 import { Explained } from "../components/explained.tsx";
-import { Diff, DiffLines } from "../components/job-diff.tsx";
+import { DiffLines } from "../components/diff-lines.tsx";
+import { Warning } from "../components/form.tsx";
 import { Box } from "../components/page.tsx";
 import { Mark } from "../components/status.tsx";
-import { textDiff } from "../job-diff.ts";
+import { diffLines, textDiff } from "../job-diff.ts";
 import { effects } from "../job-plan.ts";
 import type { Planned } from "./plan.ts";
 
@@ -12,7 +13,7 @@ export function PlanView({ planned }: { planned: Planned }) {
   const unplaced = Object.keys(plan.FailedTGAllocs ?? {});
   return (
     <div class="plan" role="region" aria-label="Plan">
-      <Box title="Planned changes">
+      <Box title={`Planned changes in namespace ${planned.namespace}`}>
         <dl class="effects">
           {effects(plan).map(([group, text]) => (
             <div key={group}>
@@ -22,12 +23,7 @@ export function PlanView({ planned }: { planned: Planned }) {
           ))}
         </dl>
         {plan.NextPeriodicLaunch && <p>The next launch would be at {new Date(plan.NextPeriodicLaunch).toLocaleString()}.</p>}
-        {[plan.WillFail, plan.Warnings].filter(Boolean).map((text) => (
-          <p class="notice" key={text}>
-            <Mark tone="warning" />
-            <span class="lines">{text}</span>
-          </p>
-        ))}
+        {[plan.WillFail, plan.Warnings].filter(Boolean).map((text) => <Warning key={text} text={text!} />)}
         {unplaced.length > 0 && (
           <p class="notice">
             <Mark tone="warning" />
@@ -46,7 +42,7 @@ export function PlanView({ planned }: { planned: Planned }) {
           {plan.Diff.Type === "Added" ? (
             <p>This is a new job.</p>
           ) : (
-            <Diff diff={plan.Diff} same="No changes" />
+            <DiffLines lines={diffLines(plan.Diff)} same="No changes" />
           )}
         </Box>
       )}

@@ -13,9 +13,10 @@ export interface Planned {
   previous: string | undefined;
 }
 
+/** The result has no defaults, so that its namespace and region are set only if the file sets them. */
 export async function parse(source: string, variables: string, namespace: string): Promise<Record<string, unknown>> {
   if (isJson(source)) return jobOfJson(source);
-  return put(withQuery("/v1/jobs/parse", { namespace }), { JobHCL: source, Variables: variables, Canonicalize: true });
+  return put(withQuery("/v1/jobs/parse", { namespace }), { JobHCL: source, Variables: variables });
 }
 
 export async function planOf(source: string, variables: string, fallback: string): Promise<Planned> {

@@ -6,7 +6,7 @@ export interface Matches {
 }
 
 export interface Target {
-  kind: "job" | "allocation" | "node" | "service" | "variable" | "page";
+  kind: "job" | "allocation" | "run" | "node" | "service" | "variable" | "page";
   /** Arguments for the functions in router.ts. For a page, its path under /ui. */
   id: string;
   namespace: string;

@@ -1,22 +1,27 @@
 /** The command palette: keyboard search for pages, actions and cluster objects. */
 import { useSignal } from "@preact/signals";
 import { useEffect, useId, useRef } from "preact/hooks";
-import { ApiError, get, put, withQuery } from "../api/client.ts";
+import { ApiError, get, path, put, withQuery } from "../api/client.ts";
+import type { Run } from "../api/runs.ts";
 import { announce } from "../components/announce.tsx";
 import { Dialog } from "../components/dialog.tsx";
 import { pages, pathOf } from "../pages.ts";
-import { allocationLink, BASE, go, jobLink, nodeLink, serviceLink, variableLink } from "../router.ts";
+import { allocationLink, BASE, go, jobLink, nodeLink, runLink, serviceLink, variableLink } from "../router.ts";
 import { chooseTheme, session, setToken } from "../session.ts";
+import { mayLeave } from "../unsaved.ts";
 import { fitting, type Matches, type Result, resultsOf, type Target } from "./found.ts";
 import "./palette.css";
 
 const LEAST = 2;
 const WAIT_MS = 120;
+/** A run's ID, or a prefix of it that is at least as long as those on the pages. */
+const RUN_ID = /^[0-9a-f]{8}[0-9a-f-]*$/;
 
 interface Row {
   label: string;
   about: string;
   keywords?: string;
+  keepsPage?: boolean;
   run: () => void;
 }
 
@@ -40,7 +45,7 @@ function known(): Row[] {
   return [
     ...pages.filter((page) => page.section || page.tab).map((page) => ({ label: page.title, about: "page", keywords: page.keywords, run: to(pathOf(page)) })),
     ...TASKS.map(([label, address, keywords]) => ({ label, about: "action", keywords, run: to(address) })),
-    { label: dark ? "Light theme" : "Dark theme", about: "action", run: () => chooseTheme(dark ? "light" : "dark") },
+    { label: dark ? "Light theme" : "Dark theme", about: "action", keepsPage: true, run: () => chooseTheme(dark ? "light" : "dark") },
     session.token.value
       ? {
           label: "Sign out",
@@ -57,6 +62,7 @@ function known(): Row[] {
 function addressOf({ kind, id, namespace }: Target): string {
   if (kind === "job") return jobLink(id, namespace);
   if (kind === "allocation") return allocationLink(id);
+  if (kind === "run") return runLink(id);
   if (kind === "node") return nodeLink(id);
   if (kind === "service") return serviceLink(id, namespace);
   if (kind === "variable") return variableLink(id, namespace);
@@ -110,7 +116,7 @@ export function Palette({ close }: { close: () => void }) {
   const run = (row: Row | undefined) => {
     if (!row) return;
     close();
-    row.run();
+    if (row.keepsPage || mayLeave()) row.run();
   };
   const pressed = (event: KeyboardEvent) => {
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
@@ -158,17 +164,19 @@ export function Palette({ close }: { close: () => void }) {
   );
 }
 
-/** Search for names that contain the text, and variable paths that start with it. */
+/** Search for names that contain the text, and for variable paths and run IDs that start with it. */
 async function search(text: string, signal: AbortSignal): Promise<Result[]> {
   const namespace = session.namespace.value;
-  const [names, variables] = await Promise.all([
+  const [names, variables, run] = await Promise.all([
     put<Matches>(withQuery("/v1/search/fuzzy", { namespace }), { Text: text, Context: "all" }, { signal }),
     get<{ Path: string; Namespace: string }[]>(withQuery("/v1/vars", { namespace, prefix: text, per_page: 5 }), { signal }).catch(() => []),
+    RUN_ID.test(text) ? get<Run>(withQuery(path`/v1/run/${text}`, { namespace }), { signal }).catch(() => undefined) : undefined,
   ]);
   const paths = variables.map((one): Result => ({
     label: one.Path,
     about: "variable",
     target: { kind: "variable", id: one.Path, namespace: one.Namespace },
   }));
-  return [...resultsOf(names), ...paths];
+  const runs: Result[] = run ? [{ label: run.ID, about: `run of job ${run.JobID}`, target: { kind: "run", id: run.ID, namespace: run.Namespace } }] : [];
+  return [...runs, ...resultsOf(names), ...paths];
 }

@@ -1,12 +1,14 @@
 /** The top bar: the logo, search, connection state, and the region, namespace and account selectors. */
 import { CircleUserRound, Menu } from "lucide-preact";
 import { useAccess } from "../access.ts";
+import { outage } from "../api/heartbeat.ts";
 import { connection, useLive } from "../api/live.ts";
 import { Search } from "../components/search.tsx";
 import logo from "../icon.svg";
 import type { Page } from "../pages.ts";
 import { BASE, currentPath, go, SIGN_IN } from "../router.ts";
 import { chooseNamespace, chooseRegion, EVERY, session } from "../session.ts";
+import { mayLeave } from "../unsaved.ts";
 import { HelpLink } from "./help.tsx";
 
 export function TopBar({ current, menuOpen, toggleMenu }: { current: Page | undefined; menuOpen: boolean; toggleMenu: () => void }) {
@@ -30,6 +32,14 @@ export function TopBar({ current, menuOpen, toggleMenu }: { current: Page | unde
   );
 }
 
+/** A selector changes what the page is about, so it asks about unsaved input first. */
+function ifMayLeave(chosen: string, choose: (value: string) => void) {
+  return ({ currentTarget: select }: { currentTarget: HTMLSelectElement }) => {
+    if (mayLeave()) choose(select.value);
+    else select.value = chosen;
+  };
+}
+
 function Regions() {
   const regions = useLive<string[]>("/v1/regions", []).data ?? [];
   const chosen = session.region.value;
@@ -42,7 +52,7 @@ function Regions() {
   return (
     <label class="scope">
       <span class="hidden">Region</span>
-      <select value={chosen} onChange={(event) => choose(event.currentTarget.value)}>
+      <select value={chosen} onChange={ifMayLeave(chosen, choose)}>
         <option value="">Local region</option>
         {[...new Set([...regions, chosen])].filter(Boolean).map((name) => (
           <option key={name} value={name}>
@@ -69,27 +79,27 @@ const CONNECTION = {
   stream: ["Live", "Updating in real time"],
   polling: ["Polling", "Your token cannot read events, so updates are delayed"],
   offline: ["Offline", "The agent is not responding. Retrying automatically"],
+  leaderless: ["No leader", "The cluster has no leader, so pages cannot update"],
 } as const;
 
 function Connection() {
-  const [label, title] = CONNECTION[connection.value];
+  const state = outage.value ? (outage.value.kind === "leaderless" ? "leaderless" : "offline") : connection.value;
+  const [label, title] = CONNECTION[state];
   return (
-    <span class="connection" data-state={connection.value} title={title}>
+    <span class="connection" data-state={outage.value ? "offline" : state} title={title}>
       {label}
     </span>
   );
 }
 
 function Namespaces() {
-  const { data } = useLive<{ Name: string }[]>("/v1/namespaces", []);
-  const names = (data ?? []).map((one) => one.Name);
+  const known = Object.keys(session.permissions.value?.Namespaces ?? {});
   const chosen = session.namespace.value;
-  const known = names.includes(chosen) || chosen === EVERY ? names : [chosen, ...names];
-  if (known.length < 2) return null;
+  if (known.length < 2 && chosen === EVERY) return null;
   return (
     <label class="scope">
       <span class="hidden">Namespace</span>
-      <select value={chosen} onChange={(event) => chooseNamespace(event.currentTarget.value)}>
+      <select value={chosen} onChange={ifMayLeave(chosen, chooseNamespace)}>
         <option value={EVERY}>All namespaces</option>
         {known.map((name) => (
           <option key={name} value={name}>

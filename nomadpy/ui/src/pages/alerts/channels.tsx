@@ -1,14 +1,14 @@
 /** List, add, test and delete notification channels. */
-import { useSignal } from "@preact/signals";
-import { path, put, remove, withQuery } from "../../api/client.ts";
+import { path, put, withQuery } from "../../api/client.ts";
 import { useEvery } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
-import { Action } from "../../components/dialog.tsx";
-import { Choice, Field } from "../../components/field.tsx";
+import { Action, DeleteAction } from "../../components/dialog.tsx";
+import { Choice, Field, NamespaceChoice } from "../../components/field.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
-import { session } from "../../session.ts";
+import { allows, initialNamespace, scopeName } from "../../permissions.ts";
+import { EVERY, session } from "../../session.ts";
 
 interface Channel {
   Namespace: string;
@@ -18,19 +18,19 @@ interface Channel {
   MinSeverity: string;
   Error: string;
   LastDeliveryTime: number;
+  /** Channels from before log format 16 have none, and count as version 1. */
+  ModifyIndex?: number;
 }
 
 const POLL_MS = 15_000;
 const TYPES = Object.entries({ "": "Chat, email, pager or webhook", alertmanager: "Alertmanager", heartbeat: "Heartbeat (dead man's switch)" });
 const SEVERITIES = Object.entries({ warning: "All alerts", critical: "Only critical alerts" });
 
-export const scopeName = (namespace: string): string => (namespace === "*" ? "the whole cluster" : `namespace ${namespace}`);
-
 export function Channels() {
   const live = useLive<Channel[]>(withQuery("/v1/alerts/channels", { namespace: session.namespace.value }), []);
   useEvery(live, POLL_MS);
   return (
-    <Box title="Channels" tools={<NewChannel key={session.namespace.value} done={live.reload} />}>
+    <Box title="Channels" tools={<NewChannel done={live.reload} />}>
       <Loaded live={live}>
         {(channels) =>
           channels.length ? (
@@ -54,11 +54,6 @@ function Row({ channel, done }: { channel: Channel; done: () => void }) {
     await put(withQuery(path`/v1/alerts/channel/${name}/test`, { namespace })).finally(done);
     return `${name} accepted the test message`;
   };
-  const discard = async () => {
-    await remove(withQuery(path`/v1/alerts/channel/${name}`, { namespace }));
-    done();
-    return `Deleted ${name}`;
-  };
   const [status, tone] = channel.Error ? (["failing", "bad"] as const) : channel.LastDeliveryTime ? (["ok", "good"] as const) : (["untested", "neutral"] as const);
   return (
     <li>
@@ -68,37 +63,35 @@ function Row({ channel, done }: { channel: Channel; done: () => void }) {
         {channel.Type === "apprise" ? channel.Scheme : channel.Type} for {scopeName(namespace)}
         {channel.MinSeverity === "critical" && ", critical only"}
       </span>
-      <Action label="Test" name={`Test ${name}`} ask={`Send a test message to ${name}?`} confirm="Send" run={test} />
-      <Action label="Delete" name={`Delete ${name}`} danger ask={`Delete the channel ${name}?`} run={discard} />
+      <Action label="Test" name={`Test ${name}`} needs="submit-job" namespace={namespace} ask={`Send a test message to ${name}?`} confirm="Send" run={test} />
+      <DeleteAction what={`channel ${name}`} url={withQuery(path`/v1/alerts/channel/${name}`, { namespace })} version={channel.ModifyIndex || 1} needs="submit-job" namespace={namespace} done={done}>
+        It will no longer receive notifications, and its URL cannot be recovered.
+      </DeleteAction>
       {channel.Error && <span class="full hint">Delivery failed: {channel.Error}</span>}
     </li>
   );
 }
 
+/** A channel or a silence covers what the page shows, as far as the token allows. */
+export const initialScope = (): string => (session.namespace.value === EVERY && allows("management") ? EVERY : initialNamespace("submit-job"));
+
 function NewChannel({ done }: { done: () => void }) {
-  const namespaces = useLive<{ Name: string }[]>("/v1/namespaces", []);
-  const name = useSignal("");
-  const url = useSignal("");
-  const type = useSignal("");
-  const severity = useSignal("warning");
-  const scope = useSignal(session.namespace.value);
-  const scopes = [...new Set(["*", scope.value, ...(namespaces.data ?? []).map((namespace) => namespace.Name)])];
-  const run = async () => {
-    const body = { Name: name.value.trim(), URL: url.value.trim(), Type: type.value, MinSeverity: severity.value };
-    await put(withQuery(path`/v1/alerts/channel/${body.Name}`, { namespace: scope.value }), body);
-    name.value = url.value = "";
-    done();
-    return `Saved ${body.Name}`;
+  const initial = { name: "", url: "", type: "", severity: "warning", namespace: initialScope() };
+  const run = async ({ name, url, type, severity, namespace }: typeof initial) => {
+    await put(withQuery(path`/v1/alerts/channel/${name}`, { namespace, cas: 0 }), { Name: name, URL: url.trim(), Type: type, MinSeverity: severity });
+    return `Saved ${name}`;
   };
   return (
-    <Action label="New channel" primary ask="New channel" confirm="Save" run={run}>
-      <div class="form">
-        <Field label="Name" value={name} pattern="[\w.\-]+" required />
-        <Choice label="Type" value={type} options={TYPES} />
-        <Field label="URL" value={url} type="password" hint="An Apprise or HTTP address. It is stored encrypted and cannot be read back." required />
-        <Choice label="Covers" value={scope} options={scopes.map((namespace) => [namespace, scopeName(namespace)] as const)} />
-        <Choice label="Sends" value={severity} options={SEVERITIES} />
-      </div>
+    <Action form="channel-new" label="New channel" needs="submit-job" primary ask="New channel" confirm="Save" initial={initial} run={run} done={done}>
+      {({ name, url, type, severity, namespace }) => (
+        <>
+          <Field label="Name" value={name} pattern="[\w.\-]+" required />
+          <NamespaceChoice value={namespace} needs="submit-job" canBeCluster />
+          <Choice label="Type" value={type} options={TYPES} />
+          <Field label="URL" value={url} type="password" hint="An Apprise or HTTP address. It is stored encrypted and cannot be read back." required />
+          <Choice label="Sends" value={severity} options={SEVERITIES} />
+        </>
+      )}
     </Action>
   );
 }

@@ -1,18 +1,20 @@
 /** Current problems, with their silences and notification channels. */
-import { useSignal } from "@preact/signals";
 import { CircleCheck } from "lucide-preact";
-import { path, put, remove, withQuery } from "../../api/client.ts";
+import { type ApiError, get, path, put, remove, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
-import { WithCode } from "../../components/code.tsx";
+import { operation } from "../../api/operations.ts";
+import { WithCode } from "../../components/with-code.tsx";
 import { Action } from "../../components/dialog.tsx";
-import { Field } from "../../components/field.tsx";
+import { Field, NamespaceChoice } from "../../components/field.tsx";
 import { Time } from "../../components/figures.tsx";
+import { type Attempt, needsConsent } from "../../components/form.tsx";
 import { Box, Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
-import { session } from "../../session.ts";
+import { scopeName } from "../../permissions.ts";
+import { EVERY, session } from "../../session.ts";
 import { type Alert, alertState, byIncident, LOST_HOST } from "./alert.ts";
-import { Channels, scopeName } from "./channels.tsx";
+import { Channels, initialScope } from "./channels.tsx";
 
 interface Silence {
   ID: string;
@@ -77,8 +79,8 @@ function AlertDetails({ alert, silenced, isBrief }: { alert: Alert; silenced: ()
       <span class="strong wrap">{alert.Subject}</span>
       <span class="grow quiet">{alert.Namespace}</span>
       <Time ns={alert.StartTime} />
-      <NewSilence alert={alert} done={silenced} />
-      <span class="full wrap">{alert.ClearTime ? `Was: ${alert.Cause}` : alert.Cause}</span>
+      {!alert.SilencedUntil && <NewSilence alert={alert} done={silenced} />}
+      <span class="full wrap"><WithCode text={alert.ClearTime ? `Was: ${alert.Cause}` : alert.Cause} /></span>
       {!isBrief && !alert.ClearTime && <span class="full hint wrap"><WithCode text={alert.NextStep} /></span>}
     </>
   );
@@ -96,6 +98,8 @@ function Silences({ silences, done }: { silences: Silence[]; done: () => void })
           </span>
           <Action
             label="End"
+            needs="submit-job"
+            namespace={silence.Namespace}
             name={`End the silence of ${silence.Subject}`}
             ask={`End the silence of ${silence.Subject}?`}
             run={async () => {
@@ -111,24 +115,34 @@ function Silences({ silences, done }: { silences: Silence[]; done: () => void })
   );
 }
 
+const CLUSTER_SUBJECT = /^(host\/|servers|snapshots)/;
+
 function NewSilence({ alert, done }: { alert?: Alert; done: () => void }) {
-  const subject = useSignal(alert?.Subject ?? "");
-  const hours = useSignal("2");
-  const comment = useSignal("");
-  const run = async () => {
-    const namespace = alert ? alert.Namespace || "*" : /^(host\/|servers|snapshots)/.test(subject.value) ? "*" : session.namespace.value;
-    const body = { Subject: subject.value.trim(), Kind: alert?.Kind ?? "", Duration: Math.round(Number(hours.value) * 3600e9), Comment: comment.value };
-    await put(withQuery("/v1/alerts/silences", { namespace }), body);
-    done();
-    return `Silenced ${body.Subject}`;
+  const fixedScope = alert && (alert.Namespace || EVERY);
+  const initial = { subject: alert?.Subject ?? "", namespace: fixedScope ?? initialScope(), hours: "2", comment: "" };
+  const run = async ({ subject: typed, namespace, hours, comment }: typeof initial, _loaded: undefined, { consent }: Attempt) => {
+    const subject = typed.trim();
+    if (namespace !== EVERY && CLUSTER_SUBJECT.test(subject)) throw new Error(`${subject} is not in a namespace. Choose the whole cluster, which needs a management token.`);
+    if (!alert) {
+      const { Warning: warning } = await get<{ Warning: string | null }>(operation("silence-warning", subject, namespace));
+      if (warning && warning !== consent) throw needsConsent(warning);
+    }
+    const body = { Subject: subject, Kind: alert?.Kind ?? "", Duration: Math.round(Number(hours) * 3600e9), Comment: comment };
+    await put(withQuery("/v1/alerts/silences", { namespace, cas: 0 }), body).catch((cause: ApiError) => {
+      throw cause.isConflict ? new Error(`Not saved, because a silence of ${subject} already exists. End that one first.`) : cause;
+    });
+    return `Silenced ${subject}`;
   };
   return (
-    <Action label={alert ? "Silence" : "New silence"} name={alert && `Silence ${alert.Subject}`} ask="Pause notifications" confirm="Silence" run={run}>
-      <div class="form">
-        <Field label="Subject" value={subject} hint="Such as job/web or host/db1. A final * matches any text." required />
-        <Field label="Hours" value={hours} type="number" required />
-        <Field label="Comment" value={comment} />
-      </div>
+    <Action form="silence-new" label={alert ? "Silence" : "New silence"} name={alert && `Silence ${alert.Subject}`} needs="submit-job" namespace={fixedScope} ask="Pause notifications" confirm="Silence" initial={initial} run={run} done={done}>
+      {({ subject, namespace, hours, comment }) => (
+        <>
+          <Field label="Subject" value={subject} hint="Such as job/web or host/db1. A final * matches any text." required />
+          {!alert && <NamespaceChoice value={namespace} needs="submit-job" canBeCluster />}
+          <Field label="Hours" value={hours} type="number" step="any" required />
+          <Field label="Comment" value={comment} />
+        </>
+      )}
     </Action>
   );
 }

@@ -1,7 +1,7 @@
 /** Download a file or directory from a container, as `nomadpy cp` does. */
-import { useSignal } from "@preact/signals";
 import { Action } from "../../components/dialog.tsx";
 import { Field } from "../../components/field.tsx";
+import type { Attempt } from "../../components/form.tsx";
 import { saveFile } from "../../save-file.ts";
 import { session } from "../../session.ts";
 import type { Frame } from "./shell.ts";
@@ -10,18 +10,16 @@ import { execUrl } from "./terminal.tsx";
 const MAX_BYTES = 512 * 2 ** 20;
 const TAR_BLOCK = 512;
 
-export function DownloadFile({ id, task }: { id: string; task: string }) {
-  const file = useSignal("");
-  const run = async (signal: AbortSignal) => {
-    const archive = await readOutput(execUrl(id, task, ["nomadpy:copy-out", file.value], false), signal);
-    const [name, content] = [file.value.split("/").filter(Boolean).at(-1) ?? task, await onlyFile(archive)];
+export function DownloadFile({ id, task, namespace }: { id: string; task: string; namespace: string }) {
+  const run = async ({ file }: { file: string }, _loaded: undefined, { signal }: Attempt) => {
+    const archive = await readOutput(execUrl(id, task, ["nomadpy:copy-out", file], false), signal);
+    const name = file.split("/").filter(Boolean).at(-1) ?? task;
+    const content = await onlyFile(archive);
     saveFile(content ?? archive, content ? name : `${name}.tar`);
   };
   return (
-    <Action label="Download a file" confirm="Download" ask={`Download from ${task}`} run={run}>
-      <div class="form">
-        <Field label="Path in the container" required value={file} hint="A directory is downloaded as a tar archive." />
-      </div>
+    <Action form="file-download" label="Download a file" needs="alloc-exec" namespace={namespace} confirm="Download" ask={`Download from ${task}`} whileRunning="cancel" initial={{ file: "" }} run={run}>
+      {({ file }) => <Field label="Path in the container" required value={file} hint="A directory is downloaded as a tar archive." />}
     </Action>
   );
 }

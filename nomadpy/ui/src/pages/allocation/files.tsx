@@ -9,7 +9,7 @@ import { Time } from "../../components/figures.tsx";
 import { Empty, Loaded, Refusal } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
 import { bytes } from "../../format.ts";
-import { currentQuery, setQuery } from "../../router.ts";
+import { currentQuery, go } from "../../router.ts";
 import { saveFile } from "../../save-file.ts";
 import type { AllocationPartProps } from "./props.ts";
 
@@ -25,14 +25,17 @@ interface Entry {
   ModTime: string;
 }
 
+/** Each directory and file gets a history entry. */
+const open = (place: string): void => go(withQuery(location.pathname, { task: currentQuery.value.get("task") ?? "", path: place }));
+
 export function Files({ alloc }: AllocationPartProps) {
   const place = currentQuery.value.get("path") ?? "/";
-  const stat = useLive<Entry>(withQuery(path`/v1/client/fs/stat/${alloc.ID}`, { path: place }), []);
+  const stat = useLive<Entry>(withQuery(path`/v1/client/fs/stat/${alloc.ID}`, { namespace: alloc.Namespace, path: place }), []);
   return (
     <>
       <Trail place={place} />
       <Loaded live={stat}>
-        {(entry) => (entry.IsDir ? <Directory id={alloc.ID} place={place} /> : <File id={alloc.ID} place={place} entry={entry} />)}
+        {(entry) => (entry.IsDir ? <Directory key={place} id={alloc.ID} place={place} /> : <File key={place} id={alloc.ID} place={place} entry={entry} />)}
       </Loaded>
     </>
   );
@@ -50,7 +53,7 @@ function Trail({ place }: { place: string }) {
             {label}
           </span>
         ) : (
-          <button key={whole} type="button" class="link" onClick={() => setQuery({ path: whole })}>
+          <button key={whole} type="button" class="link" onClick={() => open(whole)}>
             {label}
           </button>
         );
@@ -76,7 +79,7 @@ function Directory({ id, place }: { id: string; place: string }) {
             {
               title: "Name",
               cell: (entry) => (
-                <button type="button" class="link wrap" onClick={() => setQuery({ path: below(entry.Name) })}>
+                <button type="button" class="link wrap" onClick={() => open(below(entry.Name))}>
                   {entry.Name}
                   {entry.IsDir ? "/" : ""}
                 </button>
@@ -125,7 +128,7 @@ function File({ id, place, entry }: { id: string; place: string; entry: Entry })
   return (
     <>
       <div class="table-tools">
-        <Action label="Download" run={download} disabled={entry.Size > DOWNLOAD_BYTES} />
+        <Action label="Download" needs="nothing" run={download} disabled={entry.Size > DOWNLOAD_BYTES} />
         {entry.Size > SHOWN_BYTES && (
           <button type="button" onClick={() => (fromStart.value = !fromStart.value)}>
             {fromStart.value ? "Show the end" : "Show the beginning"}

@@ -1,5 +1,4 @@
 /** An allocation: its tasks and events, logs, files, and a terminal. */
-import { useSignal } from "@preact/signals";
 import type { ComponentType } from "preact";
 import { allocationState } from "../../allocation-state.ts";
 import { path, put } from "../../api/client.ts";
@@ -7,11 +6,13 @@ import { useLive } from "../../api/live.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { Allocation } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
+import { Checkbox } from "../../components/field.tsx";
 import { Time } from "../../components/figures.tsx";
 import { Head, Tabs } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { shortId } from "../../format.ts";
+import { allows } from "../../permissions.ts";
 import { allocationLink, BASE, currentQuery, jobLink, nodeLink, setQuery, type PageProps } from "../../router.ts";
 import { Files } from "./files.tsx";
 import { Logs } from "./logs.tsx";
@@ -38,7 +39,7 @@ export default function AllocationPage({ params }: PageProps) {
   const task = tasks.includes(wanted) ? wanted : (tasks[0] ?? "");
   const base = allocationLink(id);
   const query = task ? `?task=${encodeURIComponent(task)}` : "";
-  const tabs = PARTS.map(([name, label]): [string, string] => [(name ? `${base}/${name}` : base) + query, label]);
+  const tabs = PARTS.filter(([name]) => name !== "exec" || allows("alloc-exec", alloc?.Namespace)).map(([name, label]): [string, string] => [(name ? `${base}/${name}` : base) + query, label]);
   return (
     <>
       <Head
@@ -99,24 +100,27 @@ function TaskChoice({ tasks, task }: { tasks: string[]; task: string }) {
 }
 
 function Actions({ alloc }: { alloc: Allocation }) {
-  const all = useSignal(false);
   if (alloc.DesiredStatus !== "run" || !["running", "pending"].includes(alloc.ClientStatus)) return null;
   return (
     <>
       <Action
+        form="allocation-restart"
         label="Restart"
+        needs="alloc-lifecycle"
+        namespace={alloc.Namespace}
         ask={`Restart the tasks in ${alloc.Name}?`}
-        run={async () => {
-          await put(path`/v1/client/allocation/${alloc.ID}/restart`, { AllTasks: all.value });
+        initial={{ all: false }}
+        run={async ({ all }) => {
+          await put(path`/v1/client/allocation/${alloc.ID}/restart`, { AllTasks: all });
           return `Restarting ${alloc.Name}`;
         }}
       >
-        <label>
-          <input type="checkbox" checked={all.value} onChange={(event) => (all.value = event.currentTarget.checked)} /> include tasks that have exited
-        </label>
+        {({ all }) => <Checkbox label="Include tasks that have exited" value={all} />}
       </Action>
       <Action
         label="Replace"
+        needs="alloc-lifecycle"
+        namespace={alloc.Namespace}
         danger
         ask={`Stop ${alloc.Name}?`}
         run={async () => {

@@ -2,6 +2,7 @@
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 import "@xterm/xterm/css/xterm.css";
+import { base64Of } from "../../base64.ts";
 
 interface ShellOptions {
   element: HTMLElement;
@@ -52,7 +53,15 @@ export function openShell({ element, url, token, aliveMs, ended }: ShellOptions)
     ended(exit || event.reason || "The connection to the task was closed.");
     terminal.options.disableStdin = true;
   };
-  terminal.onData((text) => send({ stdin: { data: encoded(text) } }));
+  terminal.onData((text) => send({ stdin: { data: base64Of(text) } }));
+  // In screen reader mode, xterm.js ignores text that arrives without a key press, as from dictation or an emoji picker.
+  let isKeyDown = false;
+  element.addEventListener("keydown", () => (isKeyDown = true), true);
+  element.addEventListener("keyup", () => (isKeyDown = false), true);
+  terminal.textarea?.addEventListener("blur", () => (isKeyDown = false));
+  terminal.textarea?.addEventListener("input", (event) => {
+    if (event instanceof InputEvent && event.inputType === "insertText" && event.data && !isKeyDown) terminal.input(event.data);
+  });
   terminal.onResize(size);
   // Let keyboard users move focus out of the terminal.
   terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
@@ -66,8 +75,4 @@ export function openShell({ element, url, token, aliveMs, ended }: ShellOptions)
     socket.close();
     terminal.dispose();
   };
-}
-
-function encoded(text: string): string {
-  return btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 }

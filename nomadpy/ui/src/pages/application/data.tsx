@@ -1,18 +1,17 @@
 /** Whether an application's data is safe. nomadpy/ui_worker/stack_data.py decides, and this shows the result. */
-import { withQuery } from "../../api/client.ts";
 import type { NodeRow } from "../../api/cluster-types.ts";
 import { usePolled } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
 import { operation } from "../../api/operations.ts";
 import type { JobStub } from "../../api/types.ts";
-import { WithCode } from "../../components/code.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { Time } from "../../components/figures.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { isLost } from "../../node-state.ts";
-import { BASE, databaseLink, to } from "../../router.ts";
+import { BASE, databaseLink, volumeLink } from "../../router.ts";
 import { type Check, mayHaveBackup, membersCheck, withLostNodes } from "./checks.ts";
 import { RestoreData } from "./restore.tsx";
 
@@ -59,7 +58,7 @@ export function DataBox({ name, namespace, databases }: { name: string; namespac
             ))}
             {Stores.length > 0 && <Table what="data store" rows={Stores} rowKey={(store) => `${store.Kind}/${store.ID}/${store.Name}`} columns={columns} />}
             {Stores.length + Unchecked.length === 0 && <p class="quiet">It has no volumes and no attached database. Files that its tasks write are lost when they are replaced.</p>}
-            {Stores.some((store) => mayHaveBackup(store.Backup)) && <RestoreData name={name} namespace={namespace} />}
+            {Stores.some((store) => mayHaveBackup(store.Backup)) && <RestoreData name={name} namespace={namespace} lastBackupNs={Math.max(...Stores.map((store) => store.Backup.Time))} />}
             {Steps.map((step) => (
               <p key={step} class="hint wrap">
                 <WithCode text={step.replace(/, run: (.*)/, ", run `$1`.")} />
@@ -74,7 +73,7 @@ export function DataBox({ name, namespace, databases }: { name: string; namespac
 
 function StoreName({ store: { Kind, ID, Name }, namespace }: { store: Store; namespace: string }) {
   if (Kind === "other") return <span class="wrap">{Name}</span>;
-  const link = Kind === "database" ? databaseLink(Name, namespace) : withQuery(to`/storage/volumes/${ID}`, { namespace });
+  const link = Kind === "database" ? databaseLink(Name, namespace) : volumeLink(ID, namespace);
   return (
     <>
       <a class="strong" href={link}>{Name}</a> <span class="hint">{Kind}</span>

@@ -4,11 +4,12 @@ import { put, withQuery } from "../../api/client.ts";
 import { useDatabases } from "../../api/databases.ts";
 import { usePolled } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
-import { operation, type Printed } from "../../api/operations.ts";
+import { OPERATION_MS, operation, type Printed } from "../../api/operations.ts";
 import type { JobStub } from "../../api/types.ts";
 import { applicationHealth, databasesOf } from "../../application-health.ts";
 import { announce } from "../../components/announce.tsx";
 import { Time } from "../../components/figures.tsx";
+import { Warning } from "../../components/form.tsx";
 import { HEALTH, UNKNOWN_HEALTH, useMarkedJobs } from "../../components/job-columns.tsx";
 import { Urls } from "../../components/links.tsx";
 import { Box, Head, Tabs } from "../../components/page.tsx";
@@ -17,12 +18,15 @@ import { actions, ResourceList } from "../../components/resource-list.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { STACK_KEY } from "../../filter.ts";
 import { sentence } from "../../format.ts";
 import { stateOf } from "../../health.ts";
 import { splitNamespace } from "../../match.ts";
+import { allows } from "../../permissions.ts";
 import { applicationLink, BASE, jobLink, type PageProps } from "../../router.ts";
 import { namespaceOr } from "../../session.ts";
+import { toneOf } from "../../status.ts";
 import type { Graph } from "../dependencies/layers.ts";
 import { changedSince } from "./changes.ts";
 import { DataBox } from "./data.tsx";
@@ -51,7 +55,7 @@ function ReleaseChanges({ release }: { release: Release }) {
   return (
     <>
       <Status status={release.Status} /> <span class="wrap">{sentence(release.Description)}</span>
-      {release.Details.length > 0 && <div class="wrap">{release.Details.join(" ")}</div>}
+      {release.Details.length > 0 && <div class="wrap"><WithCode text={release.Details.join(" ")} /></div>}
       {release.Commit && <div class="hint wrap"><code>{release.Commit}</code> {release.Subject}</div>}
       {release.Author && <div class="hint wrap">By {release.Author}</div>}
       <ImageChanges release={release} />
@@ -145,40 +149,43 @@ export default function Application({ params }: PageProps) {
   const target = live.data?.RollbackTarget;
   const serviceOf = (job: JobStub) => live.data?.Services.find((service) => service.Job === job.ID);
   const rollBack = (release: number, primary = false) => {
-    const url = operation("stack-rollback", name, namespace, { release });
-    const run = async (plan?: Printed) => {
-      const confirmed = operation("stack-rollback", name, namespace, { release, consent: plan?.Consent });
-      const { Warnings: warnings } = await put<Printed>(confirmed, undefined, { waitMs: 150_000 });
+    const run = async (plan: Printed) => {
+      const confirmed = operation("stack-rollback", name, namespace, { release, consent: plan.Consent, revision: plan.Revision ?? "none" });
+      const { Warnings: warnings } = await put<Printed>(confirmed, undefined, { waitMs: OPERATION_MS });
       live.reload();
-      if (warnings) announce(warnings, "bad");
+      if (warnings && warnings !== plan.Warnings) announce(warnings, "note");
       return `Rolling back ${name} to release ${release}`;
     };
+    const { Status: status, Details: details } = live.data?.Releases?.find((row) => row.Release === release) ?? {};
     return (
       <PlannedAction
-        key={release}
         primary={primary}
         label={primary ? `Roll back to release ${release}` : "Roll back"}
         name={primary ? undefined : `Roll back ${name} to release ${release}`}
+        needs="revert-job"
+        namespace={namespace}
         ask={`Roll back ${name} to release ${release}?`}
         confirm="Roll back"
-        planUrl={url}
+        planUrl={operation("stack-rollback", name, namespace, { release })}
         run={run}
       >
+        {toneOf(status ?? "") === "bad" && <Warning text={`Release ${release} failed, and will probably fail again. ${details?.join(" ")}`} />}
         <p>This also reverts the files and secrets that were uploaded with the release. Counts and the data in volumes do not change.</p>
       </PlannedAction>
     );
   };
   const [base, part] = [applicationLink(name, namespace), params["part"] ?? ""];
   const isBroken = live.data?.Releases?.[0]?.Status === "failed" || health?.problems.some(({ state }) => state.startsWith("fail"));
+  const parts = Object.entries(PARTS).filter(([suffix]) => suffix !== "/shell" || allows("alloc-exec", namespace));
   const head = (
     <>
       <Head title={name} above={[`${BASE}/applications`, "Applications"]} actions={isBroken && target && !live.data?.Current.includes(target) && rollBack(target, true)}>
         <span>namespace {namespace}</span>
       </Head>
-      <Tabs tabs={Object.entries(PARTS).map(([suffix, label]) => [base + suffix, label])} current={part ? `${base}/${part}` : base} />
+      <Tabs tabs={parts.map(([suffix, label]) => [base + suffix, label])} current={part ? `${base}/${part}` : base} />
     </>
   );
-  if (part === "settings") return <>{head}<Settings key={base} name={name} namespace={namespace} /></>;
+  if (part === "settings") return <>{head}<Loaded live={live}>{() => <Settings name={name} namespace={namespace} />}</Loaded></>;
   if (part === "requests" && jobs?.length) return <>{head}<Requests namespace={namespace} jobIds={jobs.map((job) => job.ID)} /></>;
   if (`/${part}` in PARTS) return <>{head}<Loaded live={all}>{() => <ServiceTab stack={name} jobs={jobs ?? []} part={part} />}</Loaded></>;
   return (

@@ -1,4 +1,5 @@
 /** An application's latest requests from all hosts, with filters. */
+import { useLayoutEffect, useRef } from "preact/hooks";
 import { withQuery } from "../../api/client.ts";
 import { usePolled } from "../../api/every.ts";
 import type { Unreachable } from "../../api/usage.ts";
@@ -49,10 +50,15 @@ const COLUMNS: Column<Request>[] = [
 export function Requests({ namespace, jobIds }: { namespace: string; jobIds: string[] }) {
   const filters = Object.fromEntries(["status", "path", "slower_than", "since"].map((name) => [name, currentQuery.value.get(name) ?? ""]));
   const live = usePolled<RequestList>(withQuery(forJobs("/v1/ingress/requests", namespace, jobIds), filters));
+  const pathInput = useRef<HTMLInputElement>(null);
+  // The field follows the URL, but a refresh must not replace what is being typed.
+  useLayoutEffect(() => {
+    pathInput.current!.value = filters["path"]!;
+  }, [filters["path"]]);
   return (
     <Box title="Latest requests">
       <div class="table-tools">
-        <input type="search" aria-label="Path prefix" placeholder="Path prefix, such as /api" defaultValue={filters["path"]} onChange={(event) => setQuery({ path: event.currentTarget.value })} />
+        <input type="search" aria-label="Path prefix" placeholder="Path prefix, such as /api" ref={pathInput} onChange={(event) => setQuery({ path: event.currentTarget.value })} />
         <QuerySelect label="Status" name="status" all="Any status" values={["2xx", "3xx", "4xx", "5xx"]} />
         <QuerySelect label="Slower than" name="slower_than" all="Any latency" values={["0.1s", "0.5s", "2s"]} />
         <QuerySelect label="Period" name="since" all="Last 15 minutes" values={["1h", "24h"]} />

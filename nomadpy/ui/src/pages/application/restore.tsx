@@ -1,8 +1,10 @@
 /** Restore all of an application's volumes and databases to one time, as `nomadpy backup restore` does. */
-import { useSignal } from "@preact/signals";
-import { put } from "../../api/client.ts";
-import { operation, type Printed } from "../../api/operations.ts";
-import { PlannedAction } from "../../components/planned-action.tsx";
+import { type ApiError, get, put } from "../../api/client.ts";
+import { OPERATION_MS, operation, type Printed } from "../../api/operations.ts";
+import { announce } from "../../components/announce.tsx";
+import { Action, showForm } from "../../components/dialog.tsx";
+import { Field } from "../../components/field.tsx";
+import { PlanDetails } from "../../components/planned-action.tsx";
 
 interface Restore extends Printed {
   Parts: { Kind: string; Name: string; Time: number; Error: string }[];
@@ -12,27 +14,39 @@ interface Restore extends Printed {
 const DAY_MS = 86_400_000;
 /** The value of a datetime-local input. */
 const local = (ms: number): string => new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
-const shown = (ns: number): string => local(ns / 1e6).replace("T", " ");
+const shown = (ms: number): string => local(ms).replace("T", " ");
+/** The libraries report times in UTC, as the CLI's -to flag accepts them. */
+const localized = (text: string): string => text.replace(/(?:-to )?(\d{4}-\d\d-\d\dT[\d:]{8}Z)/g, (_match, time) => shown(Date.parse(time)));
 
-export function RestoreData({ name, namespace }: { name: string; namespace: string }) {
-  const [time, result] = [useSignal(local(Date.now() - DAY_MS)), useSignal("")];
-  const url = operation("stack-restore", name, namespace, { to: Math.floor(Date.parse(time.value) / 1000) });
-  const run = async (plan?: Printed) => {
-    const { Parts, UndoTime, Warnings } = await put<Restore>(url, undefined, { waitMs: DAY_MS });
-    const failures = Parts.filter((part) => part.Error).map((part) => `${part.Name} does not work: ${part.Error}`);
-    const undo = UndoTime ? `To undo this, restore to ${shown(UndoTime)}.` : "";
-    result.value = ["The data is restored.", undo, ...failures, Warnings.replace(plan?.Warnings ?? "", "")].join(" ");
+/** lastBackupNs: the newest backup, which is a time that every store with a backup can be restored to. */
+export function RestoreData({ name, namespace, lastBackupNs }: { name: string; namespace: string; lastBackupNs: number }) {
+  const inLocalTime = (cause: ApiError) => {
+    throw new Error(localized(cause.message));
   };
-  const steps = (plan: Printed) => (plan as Restore).Parts.filter((part) => part.Kind !== "job").map((part) => `Restore ${part.Kind} ${part.Name} to ${shown(part.Time)}`).join("\n");
+  const review = async ({ time }: { time: string }) => {
+    const url = operation("stack-restore", name, namespace, { to: Math.floor(Date.parse(time) / 1000) });
+    const plan = await get<Restore>(url, { waitMs: OPERATION_MS }).catch(inLocalTime);
+    const steps = plan.Parts.filter((part) => part.Kind !== "job").map((part) => `Restore ${part.Kind} ${part.Name} to ${shown(part.Time / 1e6)}`);
+    const run = async () => {
+      const { Parts, UndoTime, Warnings } = await put<Restore>(url, undefined, { waitMs: DAY_MS }).catch(inLocalTime);
+      const failures = Parts.filter((part) => part.Error).map((part) => `${part.Name} does not work: ${part.Error}`);
+      const undo = UndoTime ? `To undo this, restore to ${shown(UndoTime / 1e6)}.` : "";
+      announce([`The data of ${name} is restored.`, undo, ...failures, localized(Warnings.replace(plan.Warnings, ""))].join(" "), failures.length ? "bad" : "note");
+    };
+    const children = (
+      <>
+        <p>The application stops until this is done, and its code does not change. Its current data is backed up first, so you can undo this. Once it has started, the restore continues even if you close this dialog.</p>
+        <PlanDetails plan={{ Output: steps.join("\n"), Warnings: localized(plan.Warnings) }} />
+      </>
+    );
+    showForm(`Restore the data of ${name}?`, { namespace, confirm: "Restore", danger: true, whileRunning: "close", run, children });
+  };
+  const initial = () => ({ time: local(lastBackupNs ? Math.ceil(lastBackupNs / 1e9) * 1000 : Date.now()) });
   return (
-    <>
-      <div class="table-tools">
-        <input type="datetime-local" step={1} aria-label="Time to restore to" value={time.value} onInput={(event) => (time.value = event.currentTarget.value)} />
-        <PlannedAction label="Restore data" confirm="Restore" danger disabled={!time.value} ask={`Restore the data of ${name}?`} planUrl={url} describe={steps} run={run}>
-          <p>The application stops until this is done, and its code does not change. Its current data is backed up first, so you can undo this. Once it has started, the restore continues even if you close this dialog. Times are local.</p>
-        </PlannedAction>
-      </div>
-      {result.value && <p role="status">{result.value}</p>}
-    </>
+    <div>
+      <Action form="application-restore" label="Restore data" needs="submit-job" namespace={namespace} ask={`Restore the data of ${name}`} confirm="Review" initial={initial} run={review}>
+        {({ time }) => <Field label="Time to restore to" type="time" value={time} required hint="Times are local. Each volume returns to its last backup before this time." />}
+      </Action>
+    </div>
   );
 }

@@ -2,27 +2,32 @@
 import { useSignal } from "@preact/signals";
 import { path, put, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
-import { operation } from "../../api/operations.ts";
+import { OPERATION_MS, operation, type Printed } from "../../api/operations.ts";
 import { topicOf } from "../../api/topics.ts";
 import type { Allocation, AllocationStub, JobStub } from "../../api/types.ts";
+import { announce } from "../../components/announce.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Field } from "../../components/field.tsx";
+import type { Attempt } from "../../components/form.tsx";
 import { Segments } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { currentQuery, setQuery } from "../../router.ts";
 import { DownloadFile } from "../allocation/download.tsx";
 import { Terminal } from "../allocation/terminal.tsx";
 import { Restart, RunNow } from "../job/actions.tsx";
+import { type Counted, readCount } from "../job/groups.tsx";
 import { Logs } from "../job/logs.tsx";
 import { defaultService } from "./default-service.ts";
 
 export const serviceName = (stack: string, jobId: string): string => (jobId.startsWith(`${stack}-`) ? jobId.slice(stack.length + 1) : jobId);
 
 export function ServiceActions({ stack, job }: { stack: string; job: JobStub }) {
-  const [name, count] = [serviceName(stack, job.ID), useSignal("")];
-  const scale = async () => {
-    await put(operation("stack-scale", stack, job.Namespace), { Counts: { [job.ID]: Number(count.value) } }, { waitMs: 150_000 });
-    return `Scaling ${name} to ${count.value}`;
+  const name = serviceName(stack, job.ID);
+  const scale = async ({ typed }: { typed: string }, { Count }: Counted, { consent }: Attempt) => {
+    const body = { Counts: { [job.ID]: Number(typed) }, PreviousCounts: { [job.ID]: Count }, Consent: consent };
+    const { Warnings: warnings } = await put<Printed>(operation("stack-scale", stack, job.Namespace), body, { waitMs: OPERATION_MS });
+    if (warnings) announce(warnings, "note");
+    return `Scaling ${name} to ${typed}`;
   };
   if (job.Stop) return null;
   if (job.Periodic) return <RunNow exclusive job={{ ...job, Name: name }} />;
@@ -30,10 +35,18 @@ export function ServiceActions({ stack, job }: { stack: string; job: JobStub }) 
     <>
       {job.Status === "running" && <Restart job={{ ...job, Name: name }} />}
       {job.Type === "service" && (
-        <Action label="Scale" name={`Scale ${name}`} ask={`Scale ${name}`} load={async () => (count.value = String(job.Health?.Desired ?? 1))} run={scale}>
-          <div class="form">
-            <Field label="Instances" type="number" required value={count} hint="Deployments keep this count until the one in the Compose file changes." />
-          </div>
+        <Action
+          form="application-scale"
+          label="Scale"
+          name={`Scale ${name}`}
+          needs="scale-job"
+          namespace={job.Namespace}
+          ask={`Scale ${name} in ${stack}`}
+          load={(signal) => readCount(job, undefined, signal)}
+          initial={({ Count }) => ({ typed: String(Count) })}
+          run={scale}
+        >
+          {({ typed }) => <Field label="Instances" type="number" required value={typed} hint="Deployments keep this count until the one in the Compose file changes." />}
         </Action>
       )}
     </>
@@ -72,7 +85,7 @@ function ServiceShell({ job, name }: { job: JobStub; name: string }) {
             <option key={key} value={key}>{`${task}${alloc.Name.slice(alloc.Name.lastIndexOf("["))} on ${alloc.NodeName}`}</option>
           ))}
         </select>
-        <DownloadFile id={shown.alloc.ID} task={shown.task} />
+        <DownloadFile namespace={job.Namespace} id={shown.alloc.ID} task={shown.task} />
       </div>
       <Terminal key={shown.key} alloc={shown.alloc} task={shown.task} />
     </>

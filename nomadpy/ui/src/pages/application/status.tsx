@@ -7,6 +7,7 @@ import { Urls } from "../../components/links.tsx";
 import { MissingNodes } from "../../components/missing-nodes.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Mark, Status } from "../../components/status.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { percent, sentence } from "../../format.ts";
 import { applicationLink, BASE, databaseLink, jobLink } from "../../router.ts";
 import { toneOf } from "../../status.ts";
@@ -71,7 +72,7 @@ export function StatusBox({ stack, namespace, jobIds, health, error, urls, suspe
             <span>
               {isDatabase && "Database "}
               <a href={(isDatabase ? databaseLink : jobLink)(name, namespace)}>{name}</a> {state === "failed" ? "has" : "is"} {state}
-              {reason && `: ${reason}`}
+              {reason && <WithCode text={`: ${reason}`} />}
             </span>
           </p>
         ))}
@@ -100,7 +101,7 @@ function AlertNotice({ alert }: { alert: Alert }) {
     <p class="notice">
       <Mark tone={tone} />
       <span class="wrap">
-        <a href={`${BASE}/alerts`}>Alert ({word})</a>: {!alert.Subject.startsWith("service/") && `${alert.Subject}: `}{alert.Cause}
+        <a href={`${BASE}/alerts`}>Alert ({word})</a>: {!alert.Subject.startsWith("service/") && `${alert.Subject}: `}<WithCode text={alert.Cause} />
       </span>
     </p>
   );

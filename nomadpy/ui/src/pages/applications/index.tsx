@@ -12,6 +12,7 @@ import { Empty } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { STACK_KEY } from "../../filter.ts";
 import { severity } from "../../health.ts";
+import { allows } from "../../permissions.ts";
 import { applicationLink, BASE } from "../../router.ts";
 import { session } from "../../session.ts";
 
@@ -57,7 +58,7 @@ export default function Applications() {
   const healthOf = (stack: Stack) => applicationHealth(stack.jobs, databases.data);
   return (
     <>
-      <Head title="Applications" actions={<a class="button primary" href={`${BASE}/new-application`}>New application</a>}>Stacks of jobs that are deployed and rolled back together</Head>
+      <Head title="Applications" actions={allows("submit-job") && <a class="button primary" href={`${BASE}/new-application`}>New application</a>}>Stacks of jobs that are deployed and rolled back together</Head>
       {databases.error && !live.error && <p class="stale">Could not check their databases: {databases.error}</p>}
       <ResourceList<Stack>
         what="application"

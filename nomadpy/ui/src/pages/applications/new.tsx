@@ -1,14 +1,14 @@
 /** The page that deploys a pasted Compose file. */
 import { Head } from "../../components/page.tsx";
-import { ComposeForm } from "../../editor/compose-form.tsx";
+import { NewApplicationForm } from "../../editor/compose-form.tsx";
+import { initialNamespace } from "../../permissions.ts";
 import { BASE } from "../../router.ts";
-import { namespaceOr } from "../../session.ts";
 
 export default function NewApplication() {
   return (
     <>
       <Head title="New application" above={[`${BASE}/applications`, "Applications"]} />
-      <ComposeForm namespace={namespaceOr("")} />
+      <NewApplicationForm namespace={initialNamespace("submit-job")} />
     </>
   );
 }

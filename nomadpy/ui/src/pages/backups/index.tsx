@@ -1,7 +1,7 @@
 /** Everything that holds data, with its last backup and its last tested restore. */
-import { put, withQuery } from "../../api/client.ts";
+import { put } from "../../api/client.ts";
 import { usePolled } from "../../api/every.ts";
-import { WithCode } from "../../components/code.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
 import { Box, Facts, Head } from "../../components/page.tsx";
@@ -10,7 +10,7 @@ import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import { bytes, duration } from "../../format.ts";
-import { to } from "../../router.ts";
+import { databaseLink, volumeLink } from "../../router.ts";
 import type { Tone } from "../../status.ts";
 
 interface Item {
@@ -63,8 +63,8 @@ export default function Backups() {
   };
   const actions = live.data?.Policy.Enabled && !live.data.Paused && (
     <>
-      <Action label="Back up now" run={request("/v1/backup/run")} />
-      <Action label="Test restores" run={request("/v1/backup/test")} />
+      <Action label="Back up now" needs="operator:write" run={request("/v1/backup/run")} />
+      <Action label="Test restores" needs="operator:write" run={request("/v1/backup/test")} />
     </>
   );
   return (
@@ -102,11 +102,11 @@ export default function Backups() {
 }
 
 function Name({ item }: { item: Item }) {
-  const page = { volume: to`/storage/volumes/${item.ID}`, database: to`/databases/${item.Name}` }[item.Kind];
+  const page = { volume: volumeLink(item.ID, item.Namespace), database: databaseLink(item.Name, item.Namespace) }[item.Kind];
   const label = `${KINDS[item.Kind] ?? item.Kind} ${item.Name}`;
   return (
     <>
-      <div>{page ? <a href={withQuery(page, { namespace: item.Namespace })}>{label}</a> : label}</div>
+      <div>{page ? <a href={page}>{label}</a> : label}</div>
       {item.Detail && <div class={item.Status === "failing" ? "bad" : "hint"}><WithCode text={item.Detail} /></div>}
     </>
   );

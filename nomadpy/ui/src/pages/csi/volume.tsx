@@ -10,6 +10,7 @@ import { Status } from "../../components/status.tsx";
 import { bytes, sentence, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
 import { BASE, go, nodeLink, type PageProps } from "../../router.ts";
+import { namespaceOr } from "../../session.ts";
 
 interface Volume extends Record<"PluginID" | "ExternalID" | "AccessMode" | "StatusDescription", string> {
   Schedulable: boolean;
@@ -19,11 +20,12 @@ interface Volume extends Record<"PluginID" | "ExternalID" | "AccessMode" | "Stat
 }
 
 export default function CsiVolume({ params }: PageProps) {
-  const { name: id, namespace } = splitNamespace(params["id"] ?? "");
+  const { name: id, namespace: given } = splitNamespace(params["id"] ?? "");
+  const namespace = namespaceOr(given);
   const live = usePolled<Volume>(withQuery(path`/v1/volume/csi/${id}`, { namespace }));
   const list = `${BASE}/storage/csi`;
   const deletion = (
-    <DeleteAction what={`volume ${id}`} url={withQuery(path`/v1/volume/csi/${id}/delete`, { namespace })} done={() => go(list)}>
+    <DeleteAction needs="csi-write-volume" namespace={namespace} what={`volume ${id}`} url={withQuery(path`/v1/volume/csi/${id}/delete`, { namespace })} done={() => go(list)}>
       The storage provider will permanently delete its data. To keep the data, use <code>nomadpy volume deregister</code> instead.
     </DeleteAction>
   );

@@ -8,6 +8,7 @@ import { Box, Facts, Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { DATABASE_KEY } from "../../filter.ts";
 import { bytes, sentence } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
@@ -105,7 +106,7 @@ export default function DatabasePage({ params }: PageProps) {
             {[sentence(health.reason), ...database.Problems].filter(Boolean).map((problem) => (
               <p key={problem} class="notice">
                 <Mark tone="warning" />
-                <span>{problem}</span>
+                <span><WithCode text={problem} /></span>
               </p>
             ))}
             {database.Queries.length > 0 && (

@@ -33,7 +33,7 @@ export default function Faults() {
                 { title: "Fault", cell: (fault) => `${fault.Fault} ${fault.Amount}`, sort: (fault) => fault.Fault },
                 { title: "Duration", cell: (fault) => duration(fault.Duration / 1e9), right: true, minor: true },
                 { title: "Ends in", cell: (fault) => duration(fault.Remaining / 1e9), sort: (fault) => fault.Remaining, right: true, minor: true },
-                { title: "Action", cell: (fault) => <Action label="Stop" name={`Stop ${named(fault)}`} run={() => stop(fault)} />, right: true },
+                { title: "Action", cell: (fault) => <Action label="Stop" needs={fault.Namespace ? "alloc-lifecycle" : "operator:inject-faults"} namespace={fault.Namespace} name={`Stop ${named(fault)}`} run={() => stop(fault)} />, right: true },
               ]}
             />
           ) : (

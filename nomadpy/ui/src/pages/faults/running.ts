@@ -27,6 +27,8 @@ interface ServiceFault extends Common {
 
 export interface Fault extends Common {
   Remaining: number;
+  /** Only a service fault has one. */
+  Namespace?: string;
   target: string;
   scope: string;
   url: string;

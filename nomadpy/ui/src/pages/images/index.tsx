@@ -57,7 +57,7 @@ export default function Images() {
           actions(
             (image) =>
               !image.Jobs?.length && (
-                <DeleteAction what={`image ${image.Name}`} url={withQuery(path`/v1/image/${image.Name}@${image.Digest}`, { namespace: image.Namespace })} done={live.reload}>
+                <DeleteAction needs="submit-job" namespace={image.Namespace} what={`image ${image.Name}`} url={withQuery(path`/v1/image/${image.Name}@${image.Digest}`, { namespace: image.Namespace })} done={live.reload}>
                   No job uses it. To run it later, you must push it again.
                 </DeleteAction>
               ),

@@ -1,10 +1,9 @@
 /** The ingress's certificates: their expiry, uploads and renewals. */
-import { useSignal } from "@preact/signals";
 import { Globe } from "lucide-preact";
-import { path, put, withQuery } from "../../api/client.ts";
+import { ApiError, get, path, put, withQuery } from "../../api/client.ts";
 import { usePolled } from "../../api/every.ts";
 import { Action, DeleteAction } from "../../components/dialog.tsx";
-import { Field } from "../../components/field.tsx";
+import { Field, NamespaceChoice } from "../../components/field.tsx";
 import { Time } from "../../components/figures.tsx";
 import { JobLinks } from "../../components/links.tsx";
 import { Head } from "../../components/page.tsx";
@@ -12,7 +11,8 @@ import { actions, NAMESPACE, ResourceList } from "../../components/resource-list
 import { Empty } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { sentence } from "../../format.ts";
-import { namespaceOr, session } from "../../session.ts";
+import { initialNamespace } from "../../permissions.ts";
+import { session } from "../../session.ts";
 
 interface Certificate {
   Namespace: string;
@@ -24,6 +24,7 @@ interface Certificate {
   ExpiryTime: number;
   RetryTime: number;
   Error: string;
+  ModifyIndex: number;
 }
 
 const urlOf = (name: string, namespace: string, suffix = "") => withQuery(path`/v1/ingress/certificate/${name}` + suffix, { namespace });
@@ -73,38 +74,48 @@ function Manage({ certificate, done }: { certificate: Certificate; done: () => v
     return `Requested a certificate for ${name}`;
   };
   if (certificate.Source === "uploaded") {
-    return <DeleteAction what={`certificate ${name}`} url={urlOf(name, namespace)} done={done}>Its private key cannot be recovered.</DeleteAction>;
+    return (
+      <>
+        <Upload existing={certificate} done={done} />
+        <DeleteAction what={`certificate ${name}`} url={urlOf(name, namespace)} version={certificate.ModifyIndex} needs="submit-job" namespace={namespace} done={done}>Its private key cannot be recovered.</DeleteAction>
+      </>
+    );
   }
-  if (certificate.Error && certificate.Source === "acme") return <Action label="Retry" name={`Retry ${name}`} run={order("retry")} />;
+  if (certificate.Error && certificate.Source === "acme") return <Action label="Retry" needs="submit-job" namespace={namespace} name={`Retry ${name}`} run={order("retry")} />;
   if (certificate.Status !== "valid") return null;
   return (
-    <Action label="Renew" name={`Renew ${name}`} ask={`Renew the certificate of ${name}?`} run={order("renew")}>
+    <Action label="Renew" needs="submit-job" namespace={namespace} name={`Renew ${name}`} ask={`Renew the certificate of ${name}?`} run={order("renew")}>
       <p>This replaces the certificate and its key. Public CAs limit how often you can do that.</p>
     </Action>
   );
 }
 
-function Upload({ done }: { done: () => void }) {
-  const name = useSignal("");
-  const namespace = useSignal("");
-  const chain = useSignal("");
-  const key = useSignal("");
-  const reset = async () => ([namespace.value, key.value] = [namespaceOr(""), ""]);
-  const run = async () => {
-    const id = name.value.trim();
-    await put(urlOf(id, namespace.value.trim()), { Name: id, Certificate: chain.value, PrivateKey: key.value });
-    key.value = "";
-    done();
+/** Upload a new certificate, or replace an `existing` one. */
+function Upload({ existing, done }: { existing?: Certificate; done: () => void }) {
+  const load = async (signal: AbortSignal) => {
+    if (!existing) return undefined;
+    const rows = await get<Certificate[]>(withQuery("/v1/ingress/certificates", { namespace: existing.Namespace }), { signal });
+    const row = rows.find(({ Source, Name }) => Source === "uploaded" && Name === existing.Name);
+    if (!row) throw new ApiError(404, "This certificate has been deleted.");
+    return { HostNames: row.HostNames, Expires: new Date(row.ExpiryTime / 1e6).toLocaleString(), ModifyIndex: row.ModifyIndex };
+  };
+  const initial = () => ({ name: existing?.Name ?? "", namespace: existing?.Namespace ?? initialNamespace("submit-job"), chain: "", key: "" });
+  const run = async ({ name, namespace, chain, key }: ReturnType<typeof initial>, loaded?: { ModifyIndex: number }) => {
+    const id = name.trim();
+    await put(withQuery(urlOf(id, namespace), { cas: loaded?.ModifyIndex ?? 0 }), { Name: id, Certificate: chain, PrivateKey: key });
     return `Uploaded ${id}`;
   };
+  const title = existing ? `Replace certificate ${existing.Name}` : "Upload a certificate";
   return (
-    <Action primary label="Upload a certificate" ask="Upload a certificate" confirm="Upload" load={reset} run={run}>
-      <div class="form">
-        <Field label="Certificate name" value={name} required hint="An upload replaces the certificate with the same name." />
-        <Field label="Namespace" value={namespace} required />
-        <Field label="Certificate chain (PEM)" value={chain} rows={4} required />
-        <Field label="Private key (PEM)" value={key} rows={4} required />
-      </div>
+    <Action form={existing ? "certificate-edit" : "certificate-new"} label={existing ? "Replace" : title} name={title} needs="submit-job" namespace={existing?.Namespace} primary={!existing} ask={title} confirm="Upload" load={load} initial={initial} run={run} done={done}>
+      {({ name, namespace, chain, key }) => (
+        <>
+          {!existing && <Field label="Certificate name" value={name} required />}
+          {!existing && <NamespaceChoice value={namespace} needs="submit-job" />}
+          <Field label="Certificate chain (PEM)" value={chain} rows={4} required />
+          <Field label="Private key (PEM)" value={key} rows={4} required />
+        </>
+      )}
     </Action>
   );
 }

@@ -2,9 +2,7 @@
 import { Globe } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
 import { usePolled } from "../../api/every.ts";
-import { total, type UsageHistory, useUsage } from "../../api/usage.ts";
 import { Sparkline } from "../../components/figures.tsx";
-import { MissingNodes } from "../../components/missing-nodes.tsx";
 import { Head } from "../../components/page.tsx";
 import { NAMESPACE, ResourceList } from "../../components/resource-list.tsx";
 import { Empty } from "../../components/states.tsx";
@@ -12,6 +10,7 @@ import { Status } from "../../components/status.tsx";
 import { percent, plural, sentence } from "../../format.ts";
 import { serviceLink } from "../../router.ts";
 import { session } from "../../session.ts";
+import { latency, type Traffic } from "../application/traffic.ts";
 
 interface Route {
   Namespace: string;
@@ -24,18 +23,15 @@ interface Route {
   Middleware: string[] | null;
 }
 
-const METRICS = ["IngressRequests", "IngressErrors", "IngressLatencyMS"];
+const TRAFFIC_MS = 15_000;
 const describe = (route: Route) => `${route.Prefixes?.join(" ")} ${route.Namespace} ${route.Service} ${route.Source}`;
 
 export default function Ingress() {
   const namespace = session.namespace.value;
   const live = usePolled<Route[] | null>(withQuery("/v1/ingress/routes", { namespace }));
-  const usage = useUsage(live.data?.length ? { by: "service", namespace, since: "1h", points: 30, metric: METRICS } : null);
   return (
     <>
       <Head title="Ingress">Routes from host names and paths to services</Head>
-      {usage.error && <p class="stale">Traffic is unavailable: {usage.error.message}</p>}
-      {usage.data && <MissingNodes nodes={usage.data.Unreachable} />}
       <ResourceList<Route>
         what="route"
         live={live}
@@ -57,7 +53,7 @@ export default function Ingress() {
           { title: "Service", cell: (route) => route.Service, sort: (route) => route.Service, minor: true },
           NAMESPACE,
           { title: "Instances", cell: (route) => route.Instances?.length ?? 0, right: true, minor: true },
-          { title: "Service traffic (1h)", cell: (route) => usage.data && <Traffic route={route} history={usage.data} />, minor: true },
+          { title: "Service traffic (1h)", cell: (route) => <ServiceTraffic route={route} />, minor: true },
         ]}
         empty={
           <Empty icon={Globe} title="No routes">
@@ -69,17 +65,26 @@ export default function Ingress() {
   );
 }
 
-function Traffic({ route, history }: { route: Route; history: UsageHistory }) {
-  const own = { ...history, Series: history.Series.filter((series) => series.Service === route.Service && series.Namespace === route.Namespace) };
-  const [requests = 0, errors = 0, latencyMs = 0] = METRICS.map((metric) => total(own, metric).reduce<number>((sum, value) => sum + (value ?? 0), 0));
-  if (!requests) return <span class="quiet">no requests</span>;
+/** These are the figures of the application's page, which leave out the cluster's own checks. */
+function ServiceTraffic({ route }: { route: Route }) {
+  const { data, error } = usePolled<Traffic>(withQuery("/v1/ingress/traffic", { namespace: route.Namespace, service: route.Service, since: "1h" }), TRAFFIC_MS);
+  if (error) return <span class="quiet wrap">unavailable: {error.message}</span>;
+  if (!data) return null;
+  const { Requests: requests, Errors: errors, P50MS: medianMs } = data.Total;
   return (
-    <div class="trend">
-      <Sparkline values={total(own, "IngressRequests")} />
-      <div>
-        {plural(Math.round(requests), "request")}
-        <div class="hint">{percent(errors / requests)} errors, {Math.round(latencyMs / requests)} ms mean</div>
-      </div>
-    </div>
+    <>
+      {requests ? (
+        <div class="trend">
+          <Sparkline values={data.History.map((interval) => interval.Requests)} />
+          <div>
+            {plural(Math.round(requests), "request")}
+            <div class="hint">{percent(errors / requests)} errors, {latency(medianMs)} median</div>
+          </div>
+        </div>
+      ) : (
+        <span class="quiet">no requests</span>
+      )}
+      {data.Unreachable.length > 0 && <div class="hint">{plural(data.Unreachable.length, "node")} did not respond</div>}
+    </>
   );
 }

@@ -1,30 +1,34 @@
 /** Job-level actions. */
-import { useSignal } from "@preact/signals";
 import { ApiError, get, path, put, remove, request, withQuery } from "../../api/client.ts";
 import type { Allocation, AllocationStub, Job } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
+import type { Attempt } from "../../components/form.tsx";
 import { where } from "../../filter.ts";
 import { afterRestart, isServing } from "../../restart.ts";
 import { go } from "../../router.ts";
 import type { Registration } from "../services/types.ts";
 import { Dispatch } from "./dispatch.tsx";
+import { isWorkerPool } from "./props.ts";
 
 const RUNNING_AGAIN_MS = 180_000;
 
 export function JobActions({ job }: { job: Job }) {
   const { ID: id, Namespace: namespace } = job;
+  if (isWorkerPool(job)) return job.Status === "running" ? <Restart job={job} /> : null;
   if (job.Stop) {
     return (
       <>
         <Action
           label="Start"
+          needs="register-job"
+          namespace={namespace}
           primary
           ask={`Start ${job.Name} again?`}
           run={async () => {
             const submission = await get(withQuery(path`/v1/job/${id}/submission`, { namespace, version: job.Version })).catch((cause) => {
               if (!(cause instanceof ApiError && cause.status === 404)) throw cause;
             });
-            await put(withQuery("/v1/jobs", { namespace }), { Job: { ...job, Stop: false }, Submission: submission });
+            await put(withQuery("/v1/jobs", { namespace }), { Job: { ...job, Stop: false }, Submission: submission, EnforceIndex: true, JobModifyIndex: job.JobModifyIndex });
             return `Starting ${job.Name}`;
           }}
         >
@@ -32,9 +36,12 @@ export function JobActions({ job }: { job: Job }) {
         </Action>
         <Action
           label="Purge"
+          needs="purge-job"
+          namespace={namespace}
           danger
           ask={`Purge ${job.Name}?`}
           run={async () => {
+            if (!(await get<Job>(withQuery(path`/v1/job/${id}`, { namespace }))).Stop) throw new Error(`Someone has started ${job.Name} again. Stop it first.`);
             await remove(withQuery(path`/v1/job/${id}`, { namespace, purge: true }));
             go("/ui/jobs");
             return `Purged ${job.Name}`;
@@ -53,6 +60,8 @@ export function JobActions({ job }: { job: Job }) {
       {!isTemplate && job.Status === "running" && <Restart job={job} />}
       <Action
         label="Stop"
+        needs="deregister-job"
+        namespace={namespace}
         danger
         ask={`Stop ${job.Name}?`}
         run={async () => {
@@ -74,12 +83,11 @@ export function RunNow({ job, exclusive }: { job: Pick<Job, "ID" | "Name" | "Nam
     await put(withQuery(path`/v1/job/${job.ID}/periodic/force`, { namespace: job.Namespace }));
     return `Launched ${job.Name}`;
   };
-  return <Action label="Run now" run={run} />;
+  return <Action label="Run now" needs="force-periodic-job" namespace={job.Namespace} run={run} />;
 }
 
 export function Restart({ job, label = "Restart" }: { job: Pick<Job, "ID" | "Name" | "Namespace">; label?: string }) {
-  const progress = useSignal("");
-  const run = async (signal: AbortSignal) => {
+  const run = async (_values: object, _loaded: undefined, { signal, report }: Attempt) => {
     const filter = where({ JobID: job.ID, ClientStatus: "running", DesiredStatus: "run" });
     const query = { namespace: job.Namespace, filter, task_states: false };
     const allocs = await get<AllocationStub[]>(withQuery("/v1/allocations", query));
@@ -87,20 +95,18 @@ export function Restart({ job, label = "Restart" }: { job: Pick<Job, "ID" | "Nam
     const instances = (await get<Registration[] | null>(services)) ?? [];
     allocs.sort((a, b) => Number(isServing(a.ID, instances)) - Number(isServing(b.ID, instances)));
     for (const [at, alloc] of allocs.entries()) {
-      progress.value = `Restarting ${at + 1} of ${allocs.length}: ${alloc.Name}`;
+      report(`Restarting ${at + 1} of ${allocs.length}: ${alloc.Name}`);
       const expected = instances.filter((row) => row.AllocID === alloc.ID).length;
       const isRunning = await restartAndWait(alloc.ID, signal);
       if (isRunning && expected) await waitForChecks(alloc, services, expected, signal);
     }
-    progress.value = "";
     return allocs.length ? `Restarted ${job.Name}` : `${job.Name} has no running allocations`;
   };
   return (
-    <Action label={label} confirm="Restart" ask={`Restart ${job.Name}?`} run={run}>
+    <Action label={label} needs="alloc-lifecycle" namespace={job.Namespace} whileRunning="cancel" confirm="Restart" ask={`Restart ${job.Name}?`} run={run}>
       <p>
         Its tasks will restart in place, one allocation at a time. Keep this page open until it finishes. Canceling skips the remaining allocations.
       </p>
-      <p role="status">{progress.value}</p>
     </Action>
   );
 }

@@ -7,7 +7,8 @@ import { useModule } from "../../components/lazy.tsx";
 import { Segments } from "../../components/page.tsx";
 import { Refusal } from "../../components/states.tsx";
 import { fileOf } from "../../job-plan.ts";
-import type { JobPartProps } from "./props.ts";
+import { allows } from "../../permissions.ts";
+import { isWorkerPool, type JobPartProps } from "./props.ts";
 
 const FORMATS = [["file", "Job file"], ["json", "Full definition"]] as const;
 
@@ -42,7 +43,7 @@ export function Definition({ job }: JobPartProps) {
             The job changed from version {version} to {job.Version} while you were editing. The plan shows what your file would undo.
           </p>
         )}
-        <module.JobEditor source={source} variables={variables} namespace={job.Namespace} cancel={() => (draft.value = undefined)} />
+        <module.JobEditor source={source} variables={variables} namespace={job.Namespace} existing={{ id: job.ID, cancel: () => (draft.value = undefined) }} />
       </>
     );
   }
@@ -54,13 +55,18 @@ export function Definition({ job }: JobPartProps) {
   const stored = isRedacted ? "" : live.data?.Source;
   const source = stored || fileOf(job);
   const shown = format.value === "json" ? fileOf(job) : source;
+  // The agent cannot read the files that were next to the job file, but the full definition has their contents.
+  const readsFiles = /\b(file|filebase64|fileexists|fileset|templatefile|abspath)\(/.test(source);
   return (
     <>
       <div class="table-tools">
-        <button type="button" class="primary" onClick={() => (draft.value = { source, variables: variablesOf(live.data), version: job.Version })}>
-          Edit
-        </button>
+        {allows("register-job", job.Namespace) && !isWorkerPool(job) && (
+          <button type="button" class="primary" onClick={() => (draft.value = { source: readsFiles ? fileOf(job) : shown, variables: variablesOf(live.data), version: job.Version })}>
+            Edit
+          </button>
+        )}
         {stored && <Segments label="Format" options={FORMATS} value={format.value} choose={(value) => (format.value = value)} />}
+        {readsFiles && <span class="hint">This job file reads local files, so Edit opens the full definition instead.</span>}
         {isRedacted && <span class="hint">Your token cannot read this job's secrets, so its JSON is shown without them.</span>}
         {!live.data?.Source && <span class="hint">This job was submitted without a job file, so its JSON is shown instead.</span>}
       </div>

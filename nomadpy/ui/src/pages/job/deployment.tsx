@@ -81,7 +81,7 @@ function Side({ title, allocs }: { title: string; allocs: readonly AllocationStu
 }
 
 function Decisions({ deployment }: { deployment: Deployment }) {
-  const { ID: id } = deployment;
+  const { ID: id, Namespace: namespace } = deployment;
   const groups = Object.values(deployment.TaskGroups ?? {});
   const paused = deployment.Status === "paused";
   return (
@@ -89,6 +89,8 @@ function Decisions({ deployment }: { deployment: Deployment }) {
       {groups.some((group) => group.DesiredCanaries > 0 && !group.Promoted && !group.AutoPromote) && (
         <Action
           label="Promote"
+          needs="promote-deployment"
+          namespace={namespace}
           primary
           disabled={!groups.some(waitsForPromotion)}
           run={async () => {
@@ -99,12 +101,16 @@ function Decisions({ deployment }: { deployment: Deployment }) {
       )}
       <Action
         label={paused ? "Resume" : "Pause"}
+        needs="pause-deployment"
+        namespace={namespace}
         run={async () => {
           await put(path`/v1/deployment/pause/${id}`, { DeploymentID: id, Pause: !paused });
         }}
       />
       <Action
         label="Fail"
+        needs="fail-deployment"
+        namespace={namespace}
         danger
         ask={`Fail deployment ${shortId(id)}?`}
         run={async () => {

@@ -10,12 +10,15 @@ import type { Deployment, Job, JobHealth } from "../../api/types.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
 import { PlannedAction } from "../../components/planned-action.tsx";
+import { WithCode } from "../../components/with-code.tsx";
+import { waitsForPromotion } from "../../deployment-state.ts";
 import { STACK_KEY } from "../../filter.ts";
 import { sentence, shortId } from "../../format.ts";
 import { headlineOf, isUnhealthy } from "../../health.ts";
 import { withoutEscapes } from "../../log-lines.ts";
 import { allocationLink, jobLink } from "../../router.ts";
 import { type Tone, toneOf } from "../../status.ts";
+import { isWorkerPool } from "./props.ts";
 
 const TAIL_BYTES = 4096;
 const TAIL_LINES = 8;
@@ -34,6 +37,7 @@ export function HealthBanner({ job, health, deployment }: { job: Job; health: Jo
   const Icon = ICONS[tone];
   const base = jobLink(job.ID, job.Namespace);
   const unhealthy = isUnhealthy(health.State);
+  const hasWaitingCanary = deployment?.Status === "running" && Object.values(deployment.TaskGroups ?? {}).some(waitsForPromotion);
   return (
     <section class="banner" data-tone={tone} aria-label="Health">
       <header>
@@ -41,8 +45,9 @@ export function HealthBanner({ job, health, deployment }: { job: Job; health: Jo
         <div>
           <h2>{headlineOf(health)}</h2>
           <p>
-            {sentence(health.Reason)}
-            {health.Since > 0 && (
+            <WithCode text={sentence(health.Reason)} />
+            {/* Until a change of health is recorded, the servers report the submit time instead. */}
+            {health.Since > 0 && health.Since !== job.SubmitTime && (
               <span class="hint">
                 {health.Reason && " · "}
                 changed <Time ns={health.Since} />
@@ -61,7 +66,7 @@ export function HealthBanner({ job, health, deployment }: { job: Job; health: Jo
               View logs
             </a>
           )}
-          {!job.Stop && (unhealthy || deployment?.Status === "failed") && !job.Stable && <RollBack job={job} />}
+          {!job.Stop && !isWorkerPool(job) && (unhealthy || deployment?.Status === "failed" || hasWaitingCanary) && <RollBack job={job} />}
         </div>
       </header>
       {unhealthy && health.AllocID && health.Task && <ErrorOutput key={health.AllocID + health.Task} health={health} />}
@@ -79,17 +84,21 @@ interface RollbackPlan {
 function RollBack({ job }: { job: Job }) {
   const url = withQuery(path`/v1/job/${job.ID}/rollback`, { namespace: job.Namespace });
   const plan = useLive<RollbackPlan>(url, [topicOf("Job", job.ID)]).data;
-  // If this release has worked before, the cause is more likely a count or a variable.
-  if (!plan || plan.TargetVersion === null || plan.CurrentReleaseStable) return null;
+  if (!plan || plan.TargetVersion === null) return null;
   const run = async () => {
     // Enforce the version that the user sees, so that a concurrent change is not overwritten.
     await put(url, { EnforcePriorVersion: plan.CurrentVersion });
     return `Rolling back ${job.Name} to version ${plan.TargetVersion}`;
   };
   const label = `Roll back to version ${plan.TargetVersion}`;
-  if (!job.Meta?.[STACK_KEY] && !plan.Warnings) return <Action primary label={label} run={run} />;
+  const button = { label, needs: "revert-job", namespace: job.Namespace, primary: !plan.CurrentReleaseStable } as const;
+  if (!job.Meta?.[STACK_KEY] && !plan.Warnings && !plan.CurrentReleaseStable) return <Action {...button} run={run} />;
   // The dry run names the volumes that are detached and the uploaded files that are reverted.
-  return <PlannedAction key={plan.CurrentVersion} primary label={label} ask={`${label}?`} confirm="Roll back" planUrl={operation("job-rollback", job.ID, job.Namespace)} run={run} />;
+  return (
+    <PlannedAction {...button} ask={`${label}?`} confirm="Roll back" planUrl={operation("job-rollback", job.ID, job.Namespace)} run={run}>
+      {plan.CurrentReleaseStable && <p>The current release was healthy when it was deployed, so the cause may also be a count, a variable or a dependency.</p>}
+    </PlannedAction>
+  );
 }
 
 function ErrorOutput({ health }: { health: JobHealth }) {

@@ -12,7 +12,7 @@ import { FRAMEWORK } from "../../filter.ts";
 import { kindOf } from "../../health.ts";
 import { jobOf } from "../../match.ts";
 import { BASE, jobLink, to, type PageProps } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
+import { namespaceOr } from "../../session.ts";
 import { JobActions } from "./actions.tsx";
 import { Allocations } from "./allocations.tsx";
 import { Definition } from "./definition.tsx";
@@ -35,8 +35,7 @@ const PARTS: [string, string, ComponentType<JobPartProps>][] = [
 
 export default function JobPage({ params }: PageProps) {
   const { id, namespace: given, part: wanted } = jobOf(params);
-  const chosen = session.namespace.value;
-  const namespace = given || (chosen === EVERY ? "default" : chosen);
+  const namespace = namespaceOr(given);
   const own = topicOf("Job", id);
   const live = useLive<Job>(withQuery(path`/v1/job/${id}`, { namespace }), [own]);
   const summary = useLive<JobSummary>(withQuery(path`/v1/job/${id}/summary`, { namespace }), [
@@ -56,7 +55,7 @@ export default function JobPage({ params }: PageProps) {
       <Head
         title={live.data?.Name ?? id}
         above={live.data?.ParentID && !live.data.ParentID.startsWith(FRAMEWORK) ? [jobLink(live.data.ParentID, namespace), live.data.ParentID] : [`${BASE}/jobs`, "Jobs"]}
-        actions={live.data && <JobActions job={live.data} />}
+        actions={live.data && live.error?.status !== 404 && <JobActions job={live.data} />}
       >
         {live.data && (
           <>
@@ -73,7 +72,7 @@ export default function JobPage({ params }: PageProps) {
         )}
       </Head>
       <Tabs tabs={tabs} current={part ? `${base}/${part}` : base} />
-      <Loaded live={live}>{(job) => <Part key={base} job={job} summary={summary} health={health} />}</Loaded>
+      <Loaded live={live}>{(job) => <Part job={job} summary={summary} health={health} />}</Loaded>
     </>
   );
 }

@@ -31,6 +31,8 @@ export function Logs({ job }: { job: Pick<JobPartProps["job"], "ID" | "Namespace
   const url = withQuery("/v1/jobs/logs", { job: job.ID, namespace: job.Namespace, since, until, follow: !until || undefined, ...filters });
   const { log, failure, ended } = useLogs(url, attempt.value, paused.value);
   const search = useMemo(() => settled(TYPING_MS, (q: string) => setQuery({ q })), []);
+  // A pending search must not become a filter of the next page.
+  useLayoutEffect(() => search.cancel, []);
   const tasks = [...new Set([...(job.TaskGroups ?? []).flatMap((group) => group.Tasks ?? []).map((task) => task.Name), ...(log.tasks ?? [])])];
   const time = (name: string, label: string) => (
     <input type="datetime-local" aria-label={label} value={setting(name)} onChange={(event) => setQuery({ [name]: event.currentTarget.value })} />

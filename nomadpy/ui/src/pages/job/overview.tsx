@@ -55,7 +55,7 @@ export function Overview({ job, summary, health }: JobPartProps) {
       )}
       <div class="columns">
         {!isParent && <Services job={job} />}
-        {!isParent && <Groups job={job} summary={summary.data} />}
+        {!isParent && <Groups job={job} summary={summary.data} isDeploying={Boolean(deployment && isActive(deployment))} />}
         <Details job={job} />
       </div>
     </>

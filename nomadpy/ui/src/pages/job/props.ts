@@ -7,3 +7,6 @@ export interface JobPartProps {
   summary: Live<JobSummary>;
   health: Live<JobHealth>;
 }
+
+/** The servers derive this job from its parent's `workers` block, and reject direct changes to it. */
+export const isWorkerPool = (job: Pick<Job, "ID" | "ParentID">): boolean => job.ID === `${job.ParentID}/workers`;

@@ -7,13 +7,14 @@ import type { Deployment, Job } from "../../api/types.ts";
 import { announce } from "../../components/announce.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
-import { Diff } from "../../components/job-diff.tsx";
+import { DiffLines } from "../../components/diff-lines.tsx";
+import { Warning } from "../../components/form.tsx";
 import { Box } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { plural, sentence } from "../../format.ts";
-import type { JobDiff } from "../../job-diff.ts";
-import type { JobPartProps } from "./props.ts";
+import { diffLines, type JobDiff } from "../../job-diff.ts";
+import { isWorkerPool, type JobPartProps } from "./props.ts";
 
 interface Versions {
   Versions: Job[];
@@ -30,7 +31,7 @@ export function Versions({ job }: JobPartProps) {
   const revert = (version: number, newest: number) => async () => {
     const body = { JobID: id, JobVersion: version, EnforcePriorVersion: newest };
     const { Warnings: warnings } = await put<{ Warnings: string }>(withQuery(path`/v1/job/${id}/revert`, { namespace }), body);
-    if (warnings) announce(warnings, "bad");
+    if (warnings) announce(warnings, "note");
     return `Reverting ${job.Name} to version ${version}`;
   };
   const grouping = useLive<{ Releases: number[][]; Detaches: Record<number, string[]> }>(operation("job-releases", id, namespace), [topicOf("Job", id)]);
@@ -42,9 +43,11 @@ export function Versions({ job }: JobPartProps) {
       {({ Versions: versions, Diffs: diffs }) => {
         const newest = versions[0]!.Version;
         const revertButton = ({ Version: version }: Job) =>
-          version !== newest && (
-            <Action label="Revert" name={`Revert to version ${version}`} ask={`Revert to version ${version}?`} run={revert(version, newest)}>
+          version !== newest &&
+          !isWorkerPool(job) && (
+            <Action label="Revert" needs="revert-job" namespace={namespace} name={`Revert to version ${version}`} ask={`Revert to version ${version}?`} run={revert(version, newest)}>
               <p>This deploys a copy of it as a new version, including its counts.</p>
+              {failed.has(version) && <Warning text={`The deployment of version ${version} failed.`} />}
               {grouping.data?.Detaches[version]?.map((warning) => (
                 <p key={warning} class="failure after">
                   {sentence(warning)}
@@ -64,7 +67,7 @@ export function Versions({ job }: JobPartProps) {
                 {failed.has(version.Version) && <Status status="deployment failed" tone="bad" />}
                 {version.VersionTag?.Description && <span>{version.VersionTag.Description}</span>}
               </p>
-              {diff ? <Diff diff={diff} same="No changes from the previous version" /> : <p class="quiet">This is the oldest retained version</p>}
+              {diff ? <DiffLines lines={diffLines(diff)} same="No changes from the previous version" /> : <p class="quiet">This is the oldest retained version</p>}
             </>
           );
         };

@@ -1,8 +1,10 @@
 /** The job list for the selected namespace. Its filters and sort order are kept in the URL. */
 import { Boxes, Plus } from "lucide-preact";
 import { useMemo } from "preact/hooks";
-import { withQuery } from "../../api/client.ts";
+import { path, withQuery } from "../../api/client.ts";
+import { useEvery } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
+import { type Run, stateLabel } from "../../api/runs.ts";
 import type { JobStub } from "../../api/types.ts";
 import { Bar, Time } from "../../components/figures.tsx";
 import { Head, Segments } from "../../components/page.tsx";
@@ -12,6 +14,7 @@ import { Status } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { NO_RUNS } from "../../filter.ts";
 import { isUnhealthy, kindOf, severity, stateOf } from "../../health.ts";
+import { allows } from "../../permissions.ts";
 import { BASE, jobLink, setQuery } from "../../router.ts";
 import { session } from "../../session.ts";
 import { Trend, TrendProvider } from "./trend.tsx";
@@ -56,10 +59,12 @@ export default function Jobs() {
       <Head
         title="Jobs"
         actions={
-          <a class="button primary" href={`${BASE}/jobs/run`}>
-            <Plus />
-            New job
-          </a>
+          allows("register-job") && (
+            <a class="button primary" href={`${BASE}/jobs/run`}>
+              <Plus />
+              New job
+            </a>
+          )
         }
       />
       <Loaded live={live}>{(jobs) => <JobTable jobs={jobs} />}</Loaded>
@@ -131,8 +136,15 @@ function Running({ job: { Health: health } }: { job: JobStub }) {
   );
 }
 
+const RUNS_MS = 15_000;
+
 function LastRun({ job }: { job: JobStub }) {
-  const run = job.Health?.LastRun;
+  // The health of a job with warm workers records only a run that failed.
+  const isUnrecorded = job.ParameterizedJob && !job.Health?.LastRun;
+  const live = useLive<Run[]>(isUnrecorded ? withQuery(path`/v1/job/${job.ID}/runs`, { namespace: job.Namespace, per_page: 1 }) : null, []);
+  useEvery(live, RUNS_MS);
+  const latest = live.data?.[0];
+  const run = job.Health?.LastRun ?? (latest && { State: stateLabel(latest.State), FinishTime: latest.FinishTime || latest.SubmitTime });
   if (!run) return <span class="quiet">–</span>;
   return (
     <span class="trend">

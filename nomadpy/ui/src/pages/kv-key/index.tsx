@@ -1,17 +1,20 @@
 /** The key page. The value is masked until the user reveals it. */
 import { useSignal } from "@preact/signals";
-import { withQuery } from "../../api/client.ts";
+import { get, withQuery } from "../../api/client.ts";
 import { BLOCKING, useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
+import { Field } from "../../components/field.tsx";
+import { Form } from "../../components/form.tsx";
 import { Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { bytes, shortId } from "../../format.ts";
+import { useAllowed } from "../../permissions.ts";
 import { currentQuery, go } from "../../router.ts";
 import { saveFile } from "../../save-file.ts";
-import { bytesOf, type Entry, textOf, transactionOf } from "../../api/kv-entry.ts";
+import { bytesOf, type Entry, textOf, transactionOf, withText } from "../../api/kv-entry.ts";
 import { currentNamespace, folderLink, Trail } from "../kv/place.tsx";
 import { transact } from "../kv/write.ts";
-import { Editor } from "./editor.tsx";
+import "./key.css";
 
 export default function KeyPage() {
   const namespace = currentNamespace();
@@ -20,12 +23,18 @@ export default function KeyPage() {
 }
 
 function Key({ namespace, name }: { namespace: string; name: string }) {
-  const live = useLive<Entry>(withQuery("/v1/kv/entry", { namespace, key: name, local: true }), [BLOCKING]);
-  const edited = useSignal<Entry | undefined>(undefined);
+  const url = withQuery("/v1/kv/entry", { namespace, key: name, local: true });
+  const live = useLive<Entry>(url, [BLOCKING]);
+  const isEditing = useSignal(false);
+  const canEdit = useAllowed("kv:write", namespace, name);
   const found = live.error ? undefined : live.data;
   const close = () => {
-    edited.value = undefined;
+    isEditing.value = false;
     live.reload();
+  };
+  const save = async ({ text }: { text: string }, entry: Entry) => {
+    await transact(namespace, transactionOf("cas", withText(entry, text)));
+    return `Saved ${name}`;
   };
   const delete_ = async () => {
     await transact(namespace, transactionOf("delete-cas", found!));
@@ -39,12 +48,13 @@ function Key({ namespace, name }: { namespace: string; name: string }) {
         above={[folderLink(""), "KV store"]}
         actions={
           found &&
-          !edited.value && (
+          canEdit &&
+          !isEditing.value && (
             <>
-              <button type="button" class="primary" disabled={textOf(found) === undefined} onClick={() => (edited.value = found)}>
+              <button type="button" class="primary" disabled={textOf(found) === undefined} onClick={() => (isEditing.value = true)}>
                 Edit
               </button>
-              <Action label="Delete" danger ask={`Delete ${name}?`} run={delete_}>
+              <Action label="Delete" needs="kv:write" namespace={namespace} subject={name} danger ask={`Delete ${name}?`} run={delete_}>
                 <p>{found.Session ? "A session holds this key, and will lose its lock." : "Jobs will no longer be able to read it."}</p>
               </Action>
             </>
@@ -58,8 +68,10 @@ function Key({ namespace, name }: { namespace: string; name: string }) {
         {found?.Session && <span>locked by session {shortId(found.Session)}</span>}
       </Head>
       <Trail path={name} />
-      {edited.value ? (
-        <Editor namespace={namespace} entry={edited.value} saved={close} cancel={close} />
+      {isEditing.value ? (
+        <Form form="key-edit" isSecret load={(signal) => get<Entry>(url, { signal })} initial={(entry) => ({ text: textOf(entry) ?? "" })} run={save} done={close} cancel={close}>
+          {({ text }) => <Field label="Value" value={text} rows={14} />}
+        </Form>
       ) : (
         <Loaded live={live}>{(entry) => <Value entry={entry} />}</Loaded>
       )}

@@ -4,11 +4,10 @@ import { withQuery } from "../../api/client.ts";
 import { BLOCKING, useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Head } from "../../components/page.tsx";
-import { QuerySelect } from "../../components/query-select.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
-import { currentQuery, go } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
+import { allows, namespacesFor } from "../../permissions.ts";
+import { currentQuery, go, setQuery } from "../../router.ts";
 import { currentNamespace, folderLink, keyLink, newKeyLink, Trail } from "./place.tsx";
 import { transact } from "./write.ts";
 
@@ -16,7 +15,7 @@ export default function KV() {
   const namespace = currentNamespace();
   const prefix = currentQuery.value.get("prefix") ?? "";
   const live = useLive<string[]>(withQuery("/v1/kv/keys", { namespace, prefix, separator: "/", local: true }), [BLOCKING]);
-  const namespaces = useLive<{ Name: string }[]>(session.namespace.value === EVERY ? "/v1/namespaces" : null, []);
+  const namespaces = namespacesFor("nothing");
   const isFolder = (name: string) => name.endsWith("/") && name !== prefix;
   const deleteFolder = async () => {
     await transact(namespace, JSON.stringify([{ KV: { Verb: "delete-tree", Key: prefix } }]));
@@ -34,12 +33,18 @@ export default function KV() {
         title="KV store"
         actions={
           <>
-            <QuerySelect label="Namespace to browse" name="in" all="Default namespace" values={(namespaces.data ?? []).map((one) => one.Name)} />
-            <a class="button primary" href={newKeyLink(prefix)}>
-              New key
-            </a>
+            {namespaces.length > 1 && (
+              <select aria-label="Namespace to browse" value={namespace} onChange={(event) => setQuery({ in: event.currentTarget.value, prefix: "" })}>
+                {namespaces.map((name) => <option key={name}>{name}</option>)}
+              </select>
+            )}
+            {allows("kv:write", namespace) && (
+              <a class="button primary" href={newKeyLink(prefix)}>
+                New key
+              </a>
+            )}
             {prefix && !!live.data?.length && (
-              <Action label="Delete folder" danger ask={`Delete every key that starts with ${prefix}?`} run={deleteFolder}>
+              <Action label="Delete folder" needs="kv:write-tree" namespace={namespace} subject={prefix} danger ask={`Delete every key that starts with ${prefix}?`} run={deleteFolder}>
                 <p>This includes subfolders and locked keys, and cannot be undone.</p>
               </Action>
             )}

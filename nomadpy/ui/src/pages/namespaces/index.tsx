@@ -1,32 +1,53 @@
 /** Namespace administration. */
-import { useSignal } from "@preact/signals";
-import { get, path, put, remove } from "../../api/client.ts";
+import { path } from "../../api/client.ts";
+import { usePolled } from "../../api/every.ts";
+import { refreshPermissions } from "../../api/heartbeat.ts";
 import { useLive } from "../../api/live.ts";
-import { Action } from "../../components/dialog.tsx";
-import { Choice, Field } from "../../components/field.tsx";
+import { type Bound, Choice } from "../../components/field.tsx";
+import { type Kind, NewObject, ObjectActions, type Stored } from "../../components/object-actions.tsx";
 import { Head } from "../../components/page.tsx";
+import { actions } from "../../components/resource-list.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
 import { BASE } from "../../router.ts";
 import { chooseNamespace } from "../../session.ts";
 
-interface Namespace {
-  Name: string;
-  Description: string;
+interface Namespace extends Stored {
   Quota: string;
   Capabilities: { EnabledTaskDrivers: string[] | null; DisabledTaskDrivers: string[] | null } | null;
 }
 
+const NAMESPACE: Kind<Namespace, { Quota: string }> = {
+  form: "namespace",
+  noun: "namespace",
+  needs: "management",
+  url: (namespace) => path`/v1/namespace/${namespace.Name}`,
+  blank: { Quota: "", Capabilities: null },
+  values: ({ Quota }) => ({ Quota }),
+  fields: ({ Quota }) => (
+    <>
+      <QuotaChoice value={Quota} />
+      <p class="hint">
+        To restrict drivers, networks and node pools, use <code>nomadpy namespace apply FILE</code>
+      </p>
+    </>
+  ),
+  changes: ({ Quota }) => ({ Quota }),
+  deletion: "It must not contain any jobs, volumes or variables.",
+};
+
 export default function Namespaces() {
-  const live = useLive<Namespace[]>("/v1/namespaces", []);
-  const quotas = useLive<{ Name: string }[]>("/v1/quotas", []);
-  const names = (quotas.data ?? []).map((one) => one.Name);
+  const live = usePolled<Namespace[]>("/v1/namespaces");
+  const done = () => {
+    live.reload();
+    void refreshPermissions();
+  };
   return (
     <>
-      <Head title="Namespaces" actions={<Edit quotas={names} done={live.reload} />} />
+      <Head title="Namespaces" actions={<NewObject kind={NAMESPACE} done={done} />} />
       <Loaded live={live}>
         {(rows) => (
-          <Table
+          <Table<Namespace>
             what="namespace"
             rows={rows}
             rowKey={(row) => row.Name}
@@ -49,31 +70,7 @@ export default function Namespaces() {
                 sort: (row) => row.Quota,
               },
               { title: "Drivers", cell: drivers, minor: true },
-              {
-                title: "Actions",
-                silent: true,
-                right: true,
-                cell: (row) => (
-                  <div class="row-actions">
-                    <Edit namespace={row} quotas={names} done={live.reload} />
-                    {row.Name !== "default" && (
-                      <Action
-                        label="Delete"
-                        name={`Delete ${row.Name}`}
-                        danger
-                        ask={`Delete the namespace ${row.Name}?`}
-                        run={async () => {
-                          await remove(path`/v1/namespace/${row.Name}`);
-                          live.reload();
-                          return `Deleted ${row.Name}`;
-                        }}
-                      >
-                        <p>It must not contain any jobs, volumes or variables.</p>
-                      </Action>
-                    )}
-                  </div>
-                ),
-              },
+              actions((row) => <ObjectActions kind={NAMESPACE} object={row} done={done} canDelete={row.Name !== "default"} />),
             ]}
           />
         )}
@@ -87,36 +84,8 @@ function drivers({ Capabilities: rules }: Namespace): string {
   return rules?.DisabledTaskDrivers?.length ? `all except ${rules.DisabledTaskDrivers.join(", ")}` : "all";
 }
 
-function Edit({ namespace, quotas, done }: { namespace?: Namespace; quotas: string[]; done: () => void }) {
-  const name = useSignal("");
-  const description = useSignal(namespace?.Description ?? "");
-  const quota = useSignal(namespace?.Quota ?? "");
-  const known = [...new Set([...quotas, quota.value])].filter(Boolean);
-  const run = async () => {
-    const id = namespace?.Name ?? name.value.trim();
-    // Preserve the fields that this form does not show.
-    const before = namespace ? await get<object>(path`/v1/namespace/${id}`) : {};
-    await put(path`/v1/namespace/${id}`, { ...before, Name: id, Description: description.value, Quota: quota.value });
-    done();
-    return `Saved ${id}`;
-  };
-  return (
-    <Action
-      label={namespace ? "Edit" : "New namespace"}
-      name={namespace && `Edit ${namespace.Name}`}
-      primary={!namespace}
-      ask={namespace ? `Edit ${namespace.Name}` : "New namespace"}
-      confirm="Save"
-      run={run}
-    >
-      <div class="form">
-        {!namespace && <Field label="Name" value={name} required />}
-        <Field label="Description" value={description} />
-        <Choice label="Quota" value={quota} options={[["", "None"], ...known.map((one) => [one, one] as const)]} />
-        <p class="hint">
-          To restrict drivers, networks and node pools, use <code>nomadpy namespace apply FILE</code>
-        </p>
-      </div>
-    </Action>
-  );
+function QuotaChoice({ value }: { value: Bound<string> }) {
+  const quotas = useLive<{ Name: string }[]>("/v1/quotas", []).data ?? [];
+  const names = new Set(["", ...quotas.map((quota) => quota.Name), value.value]);
+  return <Choice label="Quota" value={value} options={[...names].map((name) => [name, name || "None"])} />;
 }

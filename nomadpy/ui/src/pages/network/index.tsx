@@ -132,7 +132,7 @@ function ConnectionCheck() {
   return (
     <Box title="Check a connection">
       <form class="form inline" onSubmit={submit}>
-        <Field label="Source" value={source} required hint="A job or allocation, such as web" />
+        <Field label="Source" value={source} required hint={`A job or allocation in namespace ${namespaceOr("")}, such as web`} />
         <Field label="Destination" value={destination} required hint="A job, service or IP, such as billing/api:8000" />
         <button type="submit">Check</button>
       </form>

@@ -1,17 +1,15 @@
 /** Node pool administration. */
-import { useSignal } from "@preact/signals";
-import { get, path, put, remove } from "../../api/client.ts";
+import { path } from "../../api/client.ts";
 import type { NodeRow } from "../../api/cluster-types.ts";
 import { useLive } from "../../api/live.ts";
-import { Action } from "../../components/dialog.tsx";
-import { Choice, Field } from "../../components/field.tsx";
+import { Choice } from "../../components/field.tsx";
+import { type Kind, NewObject, ObjectActions, type Stored } from "../../components/object-actions.tsx";
 import { Head } from "../../components/page.tsx";
+import { actions } from "../../components/resource-list.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Table } from "../../components/table.tsx";
 
-interface Pool {
-  Name: string;
-  Description: string;
+interface Pool extends Stored {
   SchedulerConfiguration: { SchedulerAlgorithm: string } | null;
 }
 
@@ -24,16 +22,29 @@ const ALGORITHMS = [
   ["gpu-aware", "gpu-aware"],
 ] as const;
 
+const POOL: Kind<Pool, { algorithm: string }> = {
+  form: "node-pool",
+  noun: "node pool",
+  needs: "node_pool:write",
+  deleteNeeds: "node_pool:delete",
+  url: (pool) => path`/v1/node/pool/${pool.Name}`,
+  blank: { SchedulerConfiguration: null },
+  values: (pool) => ({ algorithm: pool.SchedulerConfiguration?.SchedulerAlgorithm ?? "" }),
+  fields: ({ algorithm }) => <Choice label="Algorithm" value={algorithm} options={[...ALGORITHMS]} />,
+  changes: ({ algorithm }, pool) => ({ SchedulerConfiguration: { ...pool.SchedulerConfiguration, SchedulerAlgorithm: algorithm } }),
+  deletion: "It must not contain any nodes or jobs.",
+};
+
 export default function NodePools() {
   const live = useLive<Pool[]>("/v1/node/pools", ["NodePool"]);
   const nodes = useLive<NodeRow[]>("/v1/nodes", ["Node"]);
   const count = (pool: string) => nodes.data?.filter((node) => pool === "all" || node.NodePool === pool).length;
   return (
     <>
-      <Head title="Node pools" actions={<Edit done={live.reload} />} />
+      <Head title="Node pools" actions={<NewObject kind={POOL} done={live.reload} />} />
       <Loaded live={live}>
         {(pools) => (
-          <Table
+          <Table<Pool>
             what="pool"
             rows={pools}
             rowKey={(pool) => pool.Name}
@@ -45,30 +56,7 @@ export default function NodePools() {
               { title: "Nodes", cell: (pool) => count(pool.Name) ?? "–", sort: (pool) => count(pool.Name), right: true },
               { title: "Description", cell: (pool) => <span class="wrap">{pool.Description}</span>, minor: true },
               { title: "Algorithm", cell: (pool) => pool.SchedulerConfiguration?.SchedulerAlgorithm || "cluster default", minor: true },
-              {
-                title: "Actions",
-                silent: true,
-                right: true,
-                cell: (pool) =>
-                  !BUILT_IN.includes(pool.Name) && (
-                    <div class="row-actions">
-                      <Edit pool={pool} done={live.reload} />
-                      <Action
-                        label="Delete"
-                        name={`Delete ${pool.Name}`}
-                        danger
-                        ask={`Delete the node pool ${pool.Name}?`}
-                        run={async () => {
-                          await remove(path`/v1/node/pool/${pool.Name}`);
-                          live.reload();
-                          return `Deleted ${pool.Name}`;
-                        }}
-                      >
-                        <p>It must not contain any nodes or jobs.</p>
-                      </Action>
-                    </div>
-                  ),
-              },
+              actions((pool) => !BUILT_IN.includes(pool.Name) && <ObjectActions kind={POOL} object={pool} done={live.reload} />),
             ]}
           />
         )}
@@ -77,35 +65,5 @@ export default function NodePools() {
         To add a node to a pool, configure it with <code>client {'{ node_pool = "NAME" }'}</code>
       </p>
     </>
-  );
-}
-
-function Edit({ pool, done }: { pool?: Pool; done: () => void }) {
-  const name = useSignal("");
-  const description = useSignal(pool?.Description ?? "");
-  const algorithm = useSignal(pool?.SchedulerConfiguration?.SchedulerAlgorithm ?? "");
-  const run = async () => {
-    const id = pool?.Name ?? name.value.trim();
-    const before = pool ? await get<Pool>(path`/v1/node/pool/${id}`) : undefined;
-    const scheduler = { ...before?.SchedulerConfiguration, SchedulerAlgorithm: algorithm.value };
-    await put("/v1/node/pools", { ...before, Name: id, Description: description.value, SchedulerConfiguration: scheduler });
-    done();
-    return `Saved ${id}`;
-  };
-  return (
-    <Action
-      label={pool ? "Edit" : "New pool"}
-      name={pool && `Edit ${pool.Name}`}
-      primary={!pool}
-      ask={pool ? `Edit ${pool.Name}` : "New node pool"}
-      confirm="Save"
-      run={run}
-    >
-      <div class="form">
-        {!pool && <Field label="Name" value={name} required />}
-        <Field label="Description" value={description} />
-        <Choice label="Algorithm" value={algorithm} options={[...ALGORITHMS]} />
-      </div>
-    </Action>
   );
 }

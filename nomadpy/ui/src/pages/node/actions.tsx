@@ -1,9 +1,14 @@
 /** Node actions: drain, change eligibility and purge. */
-import { useSignal } from "@preact/signals";
-import { path, put } from "../../api/client.ts";
+import { get, path, put } from "../../api/client.ts";
 import type { Node } from "../../api/cluster-types.ts";
+import { operation } from "../../api/operations.ts";
 import { Action } from "../../components/dialog.tsx";
+import { Checkbox, Choice } from "../../components/field.tsx";
+import { Warning } from "../../components/form.tsx";
+import { explain } from "../../errors.ts";
+import { plural, shortId } from "../../format.ts";
 import { BASE, go } from "../../router.ts";
+import { namespaceOr } from "../../session.ts";
 
 const HOUR_NS = 3600e9;
 
@@ -15,6 +20,7 @@ export function NodeActions({ node }: { node: Node }) {
       {!node.Drain && (
         <Action
           label={eligible ? "Make ineligible" : "Make eligible"}
+          needs="node:write"
           ask={eligible ? `Stop scheduling on ${node.Name}?` : `Resume scheduling on ${node.Name}?`}
           run={async () => {
             await put(path`/v1/node/${node.ID}/eligibility`, { Eligibility: eligible ? "ineligible" : "eligible" });
@@ -28,6 +34,7 @@ export function NodeActions({ node }: { node: Node }) {
       {gone && (
         <Action
           label="Remove"
+          needs="node:write"
           danger
           ask={`Remove ${node.Name}?`}
           run={async () => {
@@ -43,47 +50,67 @@ export function NodeActions({ node }: { node: Node }) {
   );
 }
 
+interface Simulation {
+  Moved: unknown[] | null;
+  Unplaced: { Namespace: string; JobID: string; TaskGroup: string; Count: number }[] | null;
+}
+
+const DEADLINES: [string, string][] = [
+  ["0.25", "after 15 minutes"],
+  ["1", "after an hour"],
+  ["8", "after 8 hours"],
+  ["0", "never"],
+  ["now", "immediately"],
+];
+
+/** Preview the drain as `simulate change` does, with the volume warnings of `node drain`. A failed check must not prevent a drain. */
+async function previewDrain(node: Node, signal: AbortSignal): Promise<{ summary: string; warnings: string[] }> {
+  const [simulated, stranded] = await Promise.allSettled([
+    put<Simulation>("/v1/simulate", { NodesDrained: [node.ID] }, { signal }),
+    get<{ Volumes: string[] }>(operation("drain-volumes", node.ID, namespaceOr("")), { signal }),
+  ]);
+  const warnings = [];
+  if (simulated.status === "rejected") warnings.push(`Could not check whether other nodes can take its work: ${explain(simulated.reason)}`);
+  else {
+    for (const { Namespace, JobID, TaskGroup, Count } of simulated.value.Unplaced ?? []) {
+      warnings.push(`No other node can take ${plural(Count, "allocation")} of job ${JobID} (group ${TaskGroup}, namespace ${Namespace}). ${Count === 1 ? "It" : "They"} will stop and stay down.`);
+    }
+  }
+  if (stranded.status === "rejected") warnings.push(`Could not check its volumes: ${explain(stranded.reason)}`);
+  else warnings.push(...stranded.value.Volumes.map((text) => `The ${text}, which stays on this node. To move it too, run \`nomadpy node drain -enable -move-volumes ${shortId(node.ID)}\`.`));
+  const moved = simulated.status === "fulfilled" && simulated.value.Moved?.length;
+  return { summary: moved ? `${plural(moved, "allocation")} will move to other nodes.` : "", warnings };
+}
+
 function Drain({ node }: { node: Node }) {
-  const hours = useSignal("1");
-  const system = useSignal(true);
-  const run = async () => {
-    const deadline = hours.value === "now" ? -1 : Number(hours.value) * HOUR_NS;
-    await put(path`/v1/node/${node.ID}/drain`, { DrainSpec: { Deadline: deadline, IgnoreSystemJobs: !system.value } });
+  const initial = { hours: "1", system: true };
+  const run = async ({ hours, system }: typeof initial) => {
+    const deadline = hours === "now" ? -1 : Number(hours) * HOUR_NS;
+    await put(path`/v1/node/${node.ID}/drain`, { DrainSpec: { Deadline: deadline, IgnoreSystemJobs: !system } });
     return `Draining ${node.Name}`;
   };
   return (
-    <Action label="Drain" danger ask={`Drain ${node.Name}?`} run={run}>
-      <div class="form">
-        <p>Its allocations will migrate to other nodes, and it will not receive new ones.</p>
-        <label>
-          <span>Force-stop remaining allocations</span>
-          <select value={hours.value} onChange={(event) => (hours.value = event.currentTarget.value)}>
-            <option value="0.25">after 15 minutes</option>
-            <option value="1">after an hour</option>
-            <option value="8">after 8 hours</option>
-            <option value="0">never</option>
-            <option value="now">immediately</option>
-          </select>
-        </label>
-        <label>
-          <input type="checkbox" checked={system.value} onChange={(event) => (system.value = event.currentTarget.checked)} /> also stop system jobs, after everything else
-        </label>
-      </div>
+    <Action form="node-drain" label="Drain" needs="node:write" danger ask={`Drain ${node.Name}?`} load={(signal) => previewDrain(node, signal)} initial={initial} run={run}>
+      {({ hours, system }, { summary, warnings }) => (
+        <>
+          <p>It will not receive new allocations. {summary}</p>
+          {warnings.map((warning) => <Warning key={warning} text={warning} />)}
+          <Choice label="Force-stop remaining allocations" value={hours} options={DEADLINES} />
+          <Checkbox label="Also stop system jobs, after everything else" value={system} />
+        </>
+      )}
     </Action>
   );
 }
 
 function EndDrain({ node }: { node: Node }) {
-  const open = useSignal(true);
-  const run = async () => {
-    await put(path`/v1/node/${node.ID}/drain`, { DrainSpec: null, MarkEligible: open.value });
+  const run = async ({ eligible }: { eligible: boolean }) => {
+    await put(path`/v1/node/${node.ID}/drain`, { DrainSpec: null, MarkEligible: eligible });
     return `Canceled the drain of ${node.Name}`;
   };
   return (
-    <Action label="Cancel drain" ask={`Cancel the drain of ${node.Name}?`} run={run}>
-      <label>
-        <input type="checkbox" checked={open.value} onChange={(event) => (open.value = event.currentTarget.checked)} /> make the node eligible again
-      </label>
+    <Action form="node-drain-cancel" label="Cancel drain" needs="node:write" ask={`Cancel the drain of ${node.Name}?`} confirm="End the drain" initial={{ eligible: true }} run={run}>
+      {({ eligible }) => <Checkbox label="Make the node eligible again" value={eligible} />}
     </Action>
   );
 }

@@ -33,12 +33,13 @@ export default function NodePage({ params }: PageProps) {
   const base = nodeLink(id);
   const address = (name: string) => (name ? `${base}/${name}` : base);
   const node = live.data;
+  const state = node && nodeState({ ...node, Pressure: node.Attributes?.["unique.pressure"] });
   return (
     <>
       <Head title={node?.Name ?? shortId(id)} above={[`${BASE}/clients`, "Nodes"]} actions={node && <NodeActions node={node} />}>
-        {node && (
+        {node && state && (
           <>
-            <Status status={nodeState(node).word} tone={nodeState(node).tone} />
+            <Status status={state.word} tone={state.tone} />
             <code title={node.ID}>{shortId(node.ID)}</code>
             <span>{node.HTTPAddr}</span>
             <span>{node.Datacenter}</span>

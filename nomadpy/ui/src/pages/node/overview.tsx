@@ -4,20 +4,33 @@ import { held, holds, outsideLoad, room } from "../../capacity.ts";
 import { Expiry, Meter, Time } from "../../components/figures.tsx";
 import { NodeLoad } from "../../components/node-load.tsx";
 import { Box, Facts } from "../../components/page.tsx";
-import { Status } from "../../components/status.tsx";
+import { Mark, Status } from "../../components/status.tsx";
 import { UsageCharts } from "../../components/usage-history.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { mebibytes, megahertz, plural } from "../../format.ts";
+import { isLost, lostHostAdvice } from "../../node-state.ts";
 import { useAllocationsOf } from "./allocations.tsx";
 import { DrainState } from "./drain.tsx";
 import type { NodePartProps } from "./props.ts";
 
 export function Overview({ node }: NodePartProps) {
   const events = [...(node.Events ?? [])].reverse();
-  const full = node.Attributes?.["unique.pressure"];
-  const overloaded = node.Attributes?.["unique.overloaded"];
+  // Whatever a lost node last reported about itself may no longer be true.
+  const lost = isLost(node);
+  const full = !lost && node.Attributes?.["unique.pressure"];
+  const overloaded = !lost && node.Attributes?.["unique.overloaded"];
   return (
     <>
-      {node.StatusDescription && <p class="notice">{node.StatusDescription}</p>}
+      {lost ? (
+        <p class="notice">
+          <Mark tone="bad" />
+          <span>
+            The servers have lost contact with this node, and this page shows what it last reported. <WithCode text={lostHostAdvice(node.Name)} />
+          </span>
+        </p>
+      ) : (
+        node.StatusDescription && <p class="notice">{node.StatusDescription}</p>
+      )}
       {full && (
         <p class="notice" data-tone="warning">
           <Status status="full" tone="warning" /> {full}
@@ -39,8 +52,16 @@ export function Overview({ node }: NodePartProps) {
           <AgentDetails node={node} />
         </div>
         <div>
-          <Drivers drivers={node.Drivers ?? {}} />
-          <Devices groups={node.NodeResources.Devices ?? []} />
+          {node.Status === "down" || lost ? (
+            <Box title="Drivers">
+              <p class="quiet">Their health is unknown until the node is back.</p>
+            </Box>
+          ) : (
+            <>
+              <Drivers drivers={node.Drivers ?? {}} />
+              <Devices groups={node.NodeResources.Devices ?? []} />
+            </>
+          )}
           <Box title="Events">
             <ul class="events">
               {events.map((event) => (

@@ -70,7 +70,7 @@ test("a single server and the former node of a reinstalled host are not incident
 });
 
 test("the worst comes first, with the cause that the servers report", () => {
-  const rows = incidents({ jobs: [job("big", "blocked", "not enough memory"), job("loop", "failing", "exit code 1")], isLeaderless: true });
-  assert.deepEqual(rows.map((row) => row.text), ["The cluster has no leader", "loop", "big"]);
-  assert.equal(rows[1]?.detail, "exit code 1");
+  const rows = incidents({ jobs: [job("big", "blocked", "not enough memory"), job("loop", "failing", "exit code 1")] });
+  assert.deepEqual(rows.map((row) => row.text), ["loop", "big"]);
+  assert.equal(rows[0]?.detail, "exit code 1");
 });

@@ -8,8 +8,8 @@ import type { NodeRow } from "../../api/cluster-types.ts";
 import type { Deployment, JobStub } from "../../api/types.ts";
 import { waitsForPromotion } from "../../deployment-state.ts";
 import { isUnhealthy, stateOf } from "../../health.ts";
-import { isLost, nodeState } from "../../node-state.ts";
-import { hostOf, type ServerReport, serverCounts, serverSummary } from "../../server-health.ts";
+import { isLost, lostHostAdvice, nodeState } from "../../node-state.ts";
+import { hasQuorum, hostOf, QUORUM_ADVICE, type ServerReport, serverCounts, serverSummary } from "../../server-health.ts";
 import { type Tone, toneOf } from "../../status.ts";
 import { type Alert, alertState, LOST_HOST } from "../alerts/alert.ts";
 import type { News } from "./news.ts";
@@ -32,7 +32,6 @@ export interface Sources {
   alerts?: readonly Alert[] | undefined;
   /** The hosts that have announced a restart. */
   restarting?: readonly string[] | undefined;
-  isLeaderless?: boolean;
 }
 
 interface LostHost {
@@ -46,20 +45,10 @@ const ORDER: Tone[] = ["bad", "warning", "progress", "ended"];
 /** How the servers name a lost node in a job's health. */
 const BLAMED_NODE = /node "([^"]+)" (?:is not responding|is disconnected|was lost)/;
 
-const NO_LEADER: Incident = {
-  key: "leader",
-  tone: "bad",
-  state: "no leader",
-  text: "The cluster has no leader",
-  detail: "Running tasks continue, but nothing is scheduled, and the rest of this page may be out of date",
-  consequences: [],
-  nextStep: "An election takes a few seconds. If this lasts, start the stopped servers, which `nomadpy server members` lists.",
-};
-
 /** Return the incidents, most severe first. */
 export function incidents(sources: Sources): Incident[] {
   const alerts = (sources.alerts ?? []).filter((alert) => !alert.ClearTime);
-  const rows = new Map<string, Incident>(sources.isLeaderless ? [[NO_LEADER.key, NO_LEADER]] : []);
+  const rows = new Map<string, Incident>();
   const add = (key: string, entry: News, nextStep: string) => {
     const row = rows.get(key);
     if (row) row.consequences.push(entry);
@@ -70,7 +59,8 @@ export function incidents(sources: Sources): Incident[] {
   const keyOf = (host: LostHost) => host.alert?.Incident || `host/${host.name}`;
   for (const host of hosts) {
     const isRestarting = !host.alert && Boolean(sources.restarting?.includes(host.name));
-    add(keyOf(host), describeHost(host, isRestarting), nextStepFor(host, isRestarting));
+    // Replacing a host needs a quorum.
+    add(keyOf(host), describeHost(host, isRestarting), sources.servers && !hasQuorum(sources.servers) ? QUORUM_ADVICE : nextStepFor(host, isRestarting));
   }
 
   const servers = sources.servers && describeServers(sources.servers);
@@ -145,14 +135,13 @@ function describeHost({ name, node, isServer, alert }: LostHost, isRestarting: b
 
 function nextStepFor({ name }: LostHost, isRestarting: boolean): string {
   if (isRestarting) return "Wait for it to return. If it takes too long, an alert follows.";
-  // A host chooses its own name, and this command gets pasted into a shell.
-  const operand = /^\w[\w.-]*$/.test(name) ? name : "HOST";
-  return `Check the host's power and network, and \`systemctl status nomadpy\`. If it will not return, run \`nomadpy cluster replace ${operand} USER@NEW\`.`;
+  return lostHostAdvice(name);
 }
 
 function describeServers(report: ServerReport): { entry: News; nextStep: string } | undefined {
   const { healthy, total } = serverCounts(report);
   if (healthy === total && (report.FailureTolerance > 0 || total < 2)) return undefined;
+  if (!hasQuorum(report)) return { entry: { tone: "bad", state: "no quorum", text: "Servers", detail: serverSummary(report), to: { kind: "servers" } }, nextStep: QUORUM_ADVICE };
   const state = report.FailureTolerance > 0 ? "degraded" : "at risk";
   return {
     entry: { tone: "warning", state, text: "Servers", detail: serverSummary(report), to: { kind: "servers" } },

@@ -1,11 +1,12 @@
 /** The overview page: incidents, active deployments, capacity and recent changes. */
 import { Boxes, CircleCheck, Container, Cpu, Server } from "lucide-preact";
 import { withQuery } from "../../api/client.ts";
+import { outage } from "../../api/heartbeat.ts";
 import { type Live, useLive } from "../../api/live.ts";
 import { useServerReport } from "../../api/servers.ts";
 import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
 import { now } from "../../clock.ts";
-import { WithCode } from "../../components/code.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { Bar, Time } from "../../components/figures.tsx";
 import { Box, Head, Tile } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
@@ -15,8 +16,9 @@ import { NO_RUNS, where } from "../../filter.ts";
 import { plural, sentence, withShortIds } from "../../format.ts";
 import { isUnhealthy, stateOf } from "../../health.ts";
 import { hasLeft, isLost } from "../../node-state.ts";
+import { allows } from "../../permissions.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
-import { type ServerReport, serverCounts } from "../../server-health.ts";
+import { hasQuorum, type ServerReport, serverCounts } from "../../server-health.ts";
 import { session } from "../../session.ts";
 import type { Alert } from "../alerts/alert.ts";
 import { FaultNotice } from "../faults/notice.tsx";
@@ -42,22 +44,20 @@ export default function Overview() {
   const alerts = useLive<Alert[]>(withQuery("/v1/alerts", { namespace }), ["Alert"]);
   const silences = useLive<{ Kind: string; Subject: string }[]>(withQuery("/v1/alerts/silences", { namespace }), ["Alert", "Node"]);
   const unchecked = Object.entries({ alerts, deployments, nodes, servers }).filter(([, live]) => live.error);
-  const isLeaderless = (servers.error?.status === 403 ? jobs : servers).error?.message.includes("No cluster leader") ?? false;
   const problems = incidents({
     jobs: jobs.data,
     deployments: deployments.data,
     nodes: nodes.data,
-    servers: servers.data,
+    servers: servers.error ? undefined : servers.data,
     alerts: alerts.data,
     restarting: silences.data?.filter((silence) => silence.Kind === "restart").map((silence) => silence.Subject.replace(/^host\//, "")),
-    isLeaderless,
   });
   // A denied source is only noted. One that fails may be hiding a problem.
   const isFailing = [jobs, alerts, nodes, servers].some((live) => live.error && live.error.status !== 403);
   const attention = (
     <Box title="Needs attention">
-      {problems.length ? <Incidents rows={problems} /> : !isFailing && <NoProblems jobs={jobs.data?.length ?? 0} />}
-      {!isLeaderless && unchecked.map(([name, live]) => (
+      {problems.length ? <Incidents rows={problems} /> : !isFailing && !outage.value && <NoProblems jobs={jobs.data?.length ?? 0} />}
+      {!outage.value && unchecked.map(([name, live]) => (
         <p key={name} class="hint">
           Could not check {name}: {live.error?.message}
         </p>
@@ -68,7 +68,7 @@ export default function Overview() {
     <>
       <Head title="Overview" />
       <FaultNotice />
-      {isLeaderless && !jobs.data && attention}
+      {!jobs.data && problems.length > 0 && attention}
       <Loaded live={jobs}>
         {(found) => {
           const changes = lately(found, deployments.data ?? [], failed.data ?? [], now.value * 1e6);
@@ -103,7 +103,7 @@ function NoProblems({ jobs }: { jobs: number }) {
   if (!jobs) {
     return (
       <Empty icon={Boxes} title="No jobs yet">
-        <a href={`${BASE}/jobs/run`}>Run your first job</a>
+        {allows("register-job") && <a href={`${BASE}/jobs/run`}>Run your first job</a>}
       </Empty>
     );
   }
@@ -132,7 +132,7 @@ function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] |
         </>
       )}
       {nodes && <NodesTile nodes={nodes} />}
-      {servers.error?.status !== 403 && (servers.data || servers.error) && <ServersTile report={servers.data} />}
+      {servers.error?.status !== 403 && (servers.data || servers.error) && <ServersTile report={servers.error ? undefined : servers.data} />}
     </div>
   );
 }
@@ -157,9 +157,10 @@ function ServersTile({ report }: { report: ServerReport | undefined }) {
     );
   }
   const { healthy, total } = serverCounts(report);
+  const tolerance = healthy < total ? `${report.FailureTolerance || "no"} more` : report.FailureTolerance;
   return (
     <Tile label="Servers" icon={Server} value={`${healthy}/${total}`} href={`${BASE}/servers`}>
-      healthy, <span class={healthy < total ? "bad" : undefined}>{healthy < total ? `${report.FailureTolerance || "no"} more` : report.FailureTolerance} can fail</span>
+      healthy, <span class={healthy < total ? "bad" : undefined}>{hasQuorum(report) ? `${tolerance} can fail` : "no quorum"}</span>
     </Tile>
   );
 }
@@ -242,7 +243,7 @@ function Entry({ entry }: { entry: News }) {
       <a class={entry.state ? "strong" : "grow plain"} href={entry.to && addressOf(entry.to)}>
         {entry.state ? entry.text : withShortIds(entry.text)}
       </a>
-      {entry.detail && <span class="grow detail clamped" title={entry.detail}>{sentence(entry.detail)}</span>}
+      {entry.detail && <span class="grow detail clamped" title={entry.detail}><WithCode text={sentence(entry.detail)} /></span>}
       {entry.timeNs !== undefined && <Time ns={entry.timeNs} />}
     </>
   );

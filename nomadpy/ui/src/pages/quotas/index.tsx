@@ -1,25 +1,53 @@
 /** Quota limits and usage. */
 import { Gauge } from "lucide-preact";
-import { useSignal } from "@preact/signals";
-import { get, path, put, remove } from "../../api/client.ts";
+import { get, path } from "../../api/client.ts";
+import { usePolled } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
-import { Action } from "../../components/dialog.tsx";
 import { Field } from "../../components/field.tsx";
 import { Meter } from "../../components/figures.tsx";
+import { type Kind, NewObject, ObjectActions } from "../../components/object-actions.tsx";
 import { Box, Head } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { mebibytes, megahertz } from "../../format.ts";
-import { type Line, linesOf, type Quota, type QuotaUsage } from "./limits.ts";
+import { type Amounts, type Line, linesOf, type Quota, type QuotaUsage } from "./limits.ts";
 
 const shows = { MHz: megahertz, MiB: mebibytes, "": (count: number) => count.toLocaleString("en") };
 
+const QUOTA: Kind<Quota, Record<"cpu" | "memory" | "count", string>> = {
+  form: "quota",
+  noun: "quota",
+  needs: "quota:write",
+  url: (quota) => path`/v1/quota/${quota.Name}`,
+  blank: { Limits: null },
+  values: (quota) => {
+    const limit = quota.Limits?.[0]?.RegionLimit;
+    return { cpu: String(limit?.CPU ?? ""), memory: String(limit?.MemoryMB ?? ""), count: String(limit?.Allocations ?? "") };
+  },
+  fields: ({ cpu, memory, count }) => (
+    <>
+      <Field label="CPU (MHz)" type="number" min={-1} value={cpu} hint="An empty field or 0 means no limit, and -1 allows nothing." />
+      <Field label="Memory (MiB)" type="number" min={-1} value={memory} />
+      <Field label="Allocations" type="number" min={-1} value={count} />
+      <p class="hint">
+        To limit cores, devices and storage, use <code>nomadpy quota apply FILE</code>. Lowering a limit does not stop running jobs.
+      </p>
+    </>
+  ),
+  changes: async ({ cpu, memory, count }, quota) => {
+    const [limit, ...otherRegions] = quota.Limits ?? [];
+    const amounts = { ...limit?.RegionLimit, CPU: Number(cpu), MemoryMB: Number(memory), Allocations: Number(count) } as Amounts;
+    return { Limits: [{ ...limit, Region: limit?.Region ?? (await ownRegion()), Hash: null, RegionLimit: amounts }, ...otherRegions] };
+  },
+  deletion: "It must not be assigned to any namespace.",
+};
+
 export default function Quotas() {
-  const quotas = useLive<Quota[]>("/v1/quotas", []);
+  const quotas = usePolled<Quota[]>("/v1/quotas");
   const usages = useLive<QuotaUsage[]>("/v1/quota-usages", ["Allocation"]);
-  const spaces = useLive<{ Name: string; Quota: string }[]>("/v1/namespaces", []);
+  const spaces = usePolled<{ Name: string; Quota: string }[]>("/v1/namespaces");
   return (
     <>
-      <Head title="Quotas" actions={quotas.data && <Edit done={quotas.reload} />} />
+      <Head title="Quotas" actions={<NewObject kind={QUOTA} done={quotas.reload} />} />
       <Loaded live={quotas}>
         {(found) =>
           found.length ? (
@@ -61,20 +89,7 @@ function One({ quota, usage, spaces, done }: OneProps) {
       title={quota.Name}
       tools={
         <div class="row-actions">
-          <Edit quota={quota} done={done} />
-          <Action
-            label="Delete"
-            name={`Delete ${quota.Name}`}
-            danger
-            ask={`Delete the quota ${quota.Name}?`}
-            run={async () => {
-              await remove(path`/v1/quota/${quota.Name}`);
-              done();
-              return `Deleted ${quota.Name}`;
-            }}
-          >
-            <p>It must not be assigned to any namespace.</p>
-          </Action>
+          <ObjectActions kind={QUOTA} object={quota} done={done} />
         </div>
       }
     >
@@ -94,42 +109,4 @@ async function ownRegion(): Promise<string> {
   const [only, other] = await get<string[]>("/v1/regions");
   // Listing members requires a permission that listing regions does not.
   return only && !other ? only : (await get<{ ServerRegion: string }>("/v1/agent/members")).ServerRegion;
-}
-
-function Edit({ quota, done }: { quota?: Quota; done: () => void }) {
-  const limit = quota?.Limits?.[0];
-  const name = useSignal("");
-  const description = useSignal(quota?.Description ?? "");
-  const cpu = useSignal(String(limit?.RegionLimit?.CPU ?? ""));
-  const memory = useSignal(String(limit?.RegionLimit?.MemoryMB ?? ""));
-  const count = useSignal(String(limit?.RegionLimit?.Allocations ?? ""));
-  const run = async () => {
-    const id = quota?.Name ?? name.value.trim();
-    const amounts = { ...limit?.RegionLimit, CPU: Number(cpu.value), MemoryMB: Number(memory.value), Allocations: Number(count.value) };
-    const limits = [{ ...limit, Region: limit?.Region ?? (await ownRegion()), Hash: null, RegionLimit: amounts }, ...(quota?.Limits ?? []).slice(1)];
-    await put(path`/v1/quota/${id}`, { Name: id, Description: description.value, Limits: limits });
-    done();
-    return `Saved ${id}`;
-  };
-  return (
-    <Action
-      label={quota ? "Edit" : "New quota"}
-      name={quota && `Edit ${quota.Name}`}
-      primary={!quota}
-      ask={quota ? `Edit ${quota.Name}` : "New quota"}
-      confirm="Save"
-      run={run}
-    >
-      <div class="form">
-        {!quota && <Field label="Name" value={name} required />}
-        <Field label="Description" value={description} />
-        <Field label="CPU (MHz)" type="number" value={cpu} hint="Leave it empty or use 0 for no limit" />
-        <Field label="Memory (MiB)" type="number" value={memory} />
-        <Field label="Allocations" type="number" value={count} />
-        <p class="hint">
-          To limit cores, devices and storage, use <code>nomadpy quota apply FILE</code>. Lowering a limit does not stop running jobs.
-        </p>
-      </div>
-    </Action>
-  );
 }

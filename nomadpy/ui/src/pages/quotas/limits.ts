@@ -13,6 +13,7 @@ export interface Amounts {
 export interface Quota {
   Name: string;
   Description: string;
+  ModifyIndex: number;
   Limits: { Region: string; RegionLimit: Amounts | null; Hash: string | null }[] | null;
 }
 

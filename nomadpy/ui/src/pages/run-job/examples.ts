@@ -30,7 +30,7 @@ export const EXAMPLES: [string, string][] = [
 
       config {
         image = "busybox:1"
-        args  = ["httpd", "-f", "-p", "8080"]
+        args  = ["sh", "-c", "echo Hello > /tmp/index.html && exec httpd -f -p 8080 -h /tmp"]
         ports = ["http"]
       }
 

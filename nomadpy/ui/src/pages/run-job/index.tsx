@@ -4,8 +4,9 @@ import { Upload } from "lucide-preact";
 import { announce } from "../../components/announce.tsx";
 import { Head, Segments } from "../../components/page.tsx";
 import { JobEditor } from "../../editor/job-editor.tsx";
+import { initialNamespace } from "../../permissions.ts";
 import { BASE } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
+import { confirmDiscard, hasUnsaved } from "../../unsaved.ts";
 import { EXAMPLES } from "./examples.ts";
 
 const MAX_FILE_BYTES = 2 ** 20;
@@ -13,9 +14,9 @@ const MAX_FILE_BYTES = 2 ** 20;
 export default function RunJob() {
   const chosen = useSignal(EXAMPLES[0]!);
   const [name, source] = chosen.value;
-  const namespace = session.namespace.value === EVERY ? "default" : session.namespace.value;
+  const mayReplace = () => !hasUnsaved() || confirmDiscard();
   const open = async (file: File | undefined) => {
-    if (!file) return;
+    if (!file || !mayReplace()) return;
     if (file.size > MAX_FILE_BYTES) return announce(`${file.name} is larger than 1 MiB. Submit it with nomadpy job run`, "bad");
     const bytes = new Uint8Array(await file.arrayBuffer());
     const encoding = bytes[0] === 0xff ? "utf-16le" : bytes[0] === 0xfe ? "utf-16be" : "utf-8";
@@ -29,7 +30,7 @@ export default function RunJob() {
           label="Template"
           options={EXAMPLES.map(([label]) => [label, label])}
           value={name}
-          choose={(value) => (chosen.value = EXAMPLES.find(([label]) => label === value)!)}
+          choose={(value) => value !== name && mayReplace() && (chosen.value = EXAMPLES.find(([label]) => label === value)!)}
         />
         <label class="button">
           <Upload />
@@ -37,7 +38,7 @@ export default function RunJob() {
           <input type="file" class="hidden" onChange={(event) => void open(event.currentTarget.files?.[0])} />
         </label>
       </div>
-      <JobEditor key={name} source={source} namespace={namespace} />
+      <JobEditor key={name} source={source} namespace={initialNamespace("register-job")} />
     </>
   );
 }

@@ -116,11 +116,11 @@ function Printed({ run, instance, task }: { run: Run; instance: RunInstance; tas
 }
 
 function Download({ run, file, route, query }: { run: Run; file: RunFile; route: string; query: Record<string, string> }) {
-  const download = async (signal: AbortSignal) => {
+  const download = async () => {
     if (file.Size > MAX_BYTES) throw new Error(`It is larger than ${bytes(MAX_BYTES)}. Run: nomadpy runs status -output out ${run.ID}`);
     if (file.Size > SLOW_BYTES) announce(`Downloading ${bytes(file.Size)}. Keep this tab open`);
-    const response = await fetchRaw(withQuery(path`/v1/run/${run.ID}/${route}`, query), { signal, waitMs: 0 });
+    const response = await fetchRaw(withQuery(path`/v1/run/${run.ID}/${route}`, query), { waitMs: 0 });
     saveFile(await response.blob(), file.Name.split("/").at(-1)!);
   };
-  return <Action label="Download" name={`Download ${file.Name}`} run={download} />;
+  return <Action label="Download" needs="nothing" name={`Download ${file.Name}`} run={download} />;
 }

@@ -3,7 +3,7 @@ import { put, remove, withQuery } from "../../api/client.ts";
 import type { AgentStatus, ClusterStatus } from "../../api/cluster-types.ts";
 import { useLive } from "../../api/live.ts";
 import { useServerReport } from "../../api/servers.ts";
-import { WithCode } from "../../components/code.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { Action } from "../../components/dialog.tsx";
 import { Expiry } from "../../components/figures.tsx";
 import { Box, Facts } from "../../components/page.tsx";
@@ -11,7 +11,8 @@ import { Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
 import { useEvery } from "../../api/every.ts";
-import { hostOf, type ServerReport, serverCounts, serverSummary } from "../../server-health.ts";
+import { duration } from "../../format.ts";
+import { hasQuorum, hostOf, QUORUM_ADVICE, type ServerReport, serverCounts, serverSummary } from "../../server-health.ts";
 import { Lifecycle } from "./lifecycle.tsx";
 
 interface Server {
@@ -55,7 +56,7 @@ export function Health() {
   const rules = scheduler.data?.SchedulerConfig;
   return (
     <>
-      <Loaded live={live}>{(report) => <Peers report={report} agents={status.data?.Servers ?? []} done={live.reload} />}</Loaded>
+      <Loaded live={live}>{(report) => <Peers report={report} isStale={Boolean(live.error)} agents={status.data?.Servers ?? []} done={live.reload} />}</Loaded>
       <div class="columns wide">
         {live.error?.status !== 403 && <Lifecycle live={status} />}
         {autopilot.data && (
@@ -88,7 +89,7 @@ export function Health() {
   );
 }
 
-function Peers({ report, agents, done }: { report: ServerReport<Server>; agents: AgentStatus[]; done: () => void }) {
+function Peers({ report, isStale, agents, done }: { report: ServerReport<Server>; isStale: boolean; agents: AgentStatus[]; done: () => void }) {
   const peers = report.Servers ?? [];
   const region = peers[0]?.Name.slice(hostOf(peers[0]).length) ?? "";
   const unknown = { SerfStatus: "failed", Version: "", Leader: false, LastContact: "–", LastIndex: 0, Healthy: false, Voter: false };
@@ -97,38 +98,50 @@ function Peers({ report, agents, done }: { report: ServerReport<Server>; agents:
   const isPeer = (server: Server) => peers.includes(server);
   const agentOf = (server: Server) => agents.find((one) => one.ID === server.ID);
   const { healthy, total } = serverCounts(report);
+  const advice = hasQuorum(report) ? "If a host will not return, run `nomadpy cluster replace HOST USER@NEW`." : QUORUM_ADVICE;
+  // Every change to the peers goes through the leader.
+  const canChange = !isStale && hasQuorum(report) && peers.some((peer) => peer.Leader);
   return (
     <>
-      <p class="notice">
-        <Mark tone={healthy < total ? "bad" : report.FailureTolerance || total === 1 ? "good" : "warning"} />
-        <span>
-          {serverSummary(report)}
-          {servers.some((server) => server.SerfStatus === "failed") && <WithCode text=" If a host will not return, run `nomadpy cluster replace HOST USER@NEW`." />}
-        </span>
-      </p>
+      {!isStale && (
+        <p class="notice">
+          <Mark tone={healthy < total ? "bad" : report.FailureTolerance || total === 1 ? "good" : "warning"} />
+          <span>
+            {serverSummary(report)} {servers.some((server) => server.SerfStatus === "failed") && <WithCode text={advice} />}
+          </span>
+        </p>
+      )}
       <Table
         what="server"
         rows={servers}
         rowKey={(server) => server.ID}
         order="Name"
         columns={[
-          { title: "Name", cell: (server) => <b>{server.Name}</b>, sort: (server) => server.Name },
+          {
+            title: "Name",
+            cell: (server) => (
+              <>
+                <b>{server.Name}</b>
+                <div class="hint">{server.Address}</div>
+              </>
+            ),
+            sort: (server) => server.Name,
+          },
           {
             title: "Status",
-            cell: (server) => <Status status={server.Healthy ? "healthy" : server.SerfStatus === "alive" ? "unhealthy" : server.SerfStatus} tone={server.Healthy ? "good" : "bad"} />,
+            cell: (server) => isStale ? <Status status="unknown" /> : <Status status={server.Healthy ? "healthy" : server.SerfStatus === "alive" ? "unhealthy" : server.SerfStatus} tone={server.Healthy ? "good" : "bad"} />,
             sort: (server) => Number(server.Healthy),
           },
           { title: "Role", cell: (server) => (server.Leader ? "leader" : server.Voter ? "follower" : isPeer(server) ? "non-voter" : "removed from Raft"), sort: (server) => Number(server.Leader) },
-          { title: "Address", cell: (server) => <code>{server.Address}</code>, minor: true },
           { title: "Version", cell: (server) => agentOf(server)?.Version ?? server.Version, minor: true },
           { title: "Certificate expires", cell: (server) => agentOf(server) && <Expiry time={agentOf(server)?.Expiry?.Certificate} />, minor: true },
-          { title: "Last contact", cell: (server) => (server.Leader ? "–" : server.LastContact), right: true, extra: true },
+          { title: "Last contact", cell: (server) => (server.Leader || (server.SerfStatus !== "alive" && server.LastContact === "0s") ? "–" : server.LastContact.replace(/^(\d{4,})ms$/, (_text, ms) => duration(ms / 1000))), right: true, extra: true },
           { title: "Last index", cell: (server) => (isPeer(server) ? server.LastIndex.toLocaleString("en") : "–"), sort: (server) => server.LastIndex, right: true, extra: true },
           {
             title: "Actions",
             silent: true,
             right: true,
-            cell: (server) => peers.length > 1 && isPeer(server) && !server.Leader && <PeerActions server={server} done={done} />,
+            cell: (server) => canChange && isPeer(server) && !server.Leader && <PeerActions server={server} done={done} />,
           },
         ]}
       />
@@ -142,6 +155,7 @@ function PeerActions({ server, done }: { server: Server; done: () => void }) {
       {server.Healthy && server.Voter && (
         <Action
           label="Make leader"
+          needs="management"
           name={`Make ${server.Name} the leader`}
           ask={`Make ${server.Name} the leader?`}
           run={async () => {
@@ -156,6 +170,7 @@ function PeerActions({ server, done }: { server: Server; done: () => void }) {
       {!server.Healthy && (
         <Action
           label="Remove"
+          needs="management"
           name={`Remove ${server.Name}`}
           danger
           ask={`Remove ${server.Name}?`}

@@ -10,7 +10,7 @@ import { Table } from "../../components/table.tsx";
 import { duration, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
 import { allocationLink, BASE, jobLink, serviceLink, type PageProps } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
+import { namespaceOr } from "../../session.ts";
 import { toneOf } from "../../status.ts";
 import { allowed, allState, blocksOf, dnsName, instanceState } from "../services/state.ts";
 import type { JobWithServices, Registration, ServiceBlock } from "../services/types.ts";
@@ -18,8 +18,7 @@ import { TrafficCharts } from "./traffic.tsx";
 
 export default function ServicePage({ params }: PageProps) {
   const said = splitNamespace(params["name"] ?? "");
-  const chosen = session.namespace.value;
-  const namespace = said.namespace || (chosen === EVERY ? "default" : chosen);
+  const namespace = namespaceOr(said.namespace);
   const live = useLive<Registration[]>(withQuery(path`/v1/service/${said.name}`, { namespace }), [topicOf("Service", said.name)]);
   const instances = live.data ?? [];
   const jobs = [...new Set(instances.map((one) => one.JobID))].sort();
@@ -149,10 +148,10 @@ function Block({ block, namespace }: { block: ServiceBlock; namespace: string })
               : undefined,
           ],
           [
-            "Checks",
+            "Declared checks",
             (block.Checks ?? [])
               .map((one) => `${[one.Name, one.Type, one.Path].filter(Boolean).join(" ")} every ${duration(one.Interval / 1e9)}`)
-              .join("; ") || "none, so running instances count as healthy",
+              .join("; ") || "none. Other checks can still apply, such as an image's HEALTHCHECK, and the Instances table shows them",
           ],
         ]}
       />

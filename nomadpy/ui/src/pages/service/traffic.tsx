@@ -32,6 +32,7 @@ function Charts({ history }: { history: UsageHistory }) {
       ) : (
         <p class="quiet">No traffic went through ingress or the service proxy in this period.</p>
       )}
+      {history.Series.length > 0 && <p class="hint">This includes the requests with which the cluster checks its releases and routes.</p>}
       {errors.some((value) => value !== null) && (
         <div class="columns">
           <Chart title="Ingress error rate" times={times} values={errors} show={(value) => `${rounded(value)}%`} />

@@ -32,7 +32,10 @@ export function Canvas({ cells, marked, point, choose }: CanvasProps) {
     frame.current ||= requestAnimationFrame(paint);
   };
   const measure = () => {
-    const [place, element] = [scroller.current!, canvas.current!];
+    const place = scroller.current;
+    const element = canvas.current;
+    // Removing the canvas also triggers the resize observer.
+    if (!place || !element) return;
     const width = place.clientWidth;
     plan.current = planOf(shown.current.cells, width);
     // As high as its contents, up to the limit in the style sheet.

@@ -1,35 +1,44 @@
 /** The variable page. Values are masked until the user reveals them. */
 import { useSignal } from "@preact/signals";
-import { get, path, remove, withQuery } from "../../api/client.ts";
+import { get, put } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
-import { announce } from "../../components/announce.tsx";
-import { Action } from "../../components/dialog.tsx";
+import { topicOf } from "../../api/topics.ts";
+import { DeleteAction } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
+import { Form } from "../../components/form.tsx";
 import { useMarkedJobs } from "../../components/job-columns.tsx";
 import { Head } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { STACK_KEY } from "../../filter.ts";
 import { splitNamespace } from "../../match.ts";
+import { useAllowed } from "../../permissions.ts";
 import { applicationLink, BASE, go, type PageProps } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
+import { namespaceOr } from "../../session.ts";
 import { Trail } from "../variables/trail.tsx";
-import { Editor, type Variable } from "./editor.tsx";
-import { itemsOf } from "./items.ts";
+import { ItemFields, variableUrl } from "./editor.tsx";
+import { itemsOf, rowsOf, toSave } from "./items.ts";
 import { UsedBy } from "./users.tsx";
+
+interface Variable {
+  ModifyIndex: number;
+  ModifyTime: number;
+  Items?: Record<string, string>;
+  Lock?: unknown;
+}
 
 export default function VariablePage({ params }: PageProps) {
   const said = splitNamespace(params["path"] ?? "");
-  const chosen = session.namespace.value;
-  const namespace = said.namespace || (chosen === EVERY ? "default" : chosen);
-  const url = withQuery(path`/v1/var/${said.name}`, { namespace });
-  const live = useLive<Variable>(url, [`Variable:${said.name}`]);
-  const edited = useSignal<Variable | undefined>(undefined);
-  const found = live.data;
+  const namespace = namespaceOr(said.namespace);
+  const url = variableUrl(said.name, namespace);
+  const live = useLive<Variable>(url, [topicOf("Variable", said.name)]);
+  const isEditing = useSignal(false);
+  const canEdit = useAllowed("variables:write", namespace, said.name);
+  const found = live.error?.status === 404 ? undefined : live.data;
   const owner = /^nomad\/jobs\/([^/]+)\/(.+\/~[0-9a-f]{12}|~inputs|~files)$/.exec(said.name)?.[1];
-  const delete_ = async () => {
-    await remove(withQuery(url, { cas: found!.ModifyIndex }));
-    go(`${BASE}/variables`);
-    return `Deleted ${said.name}`;
+  const stack = /^nomad\/jobs\/~(?:env|stack)-([^/]+)$/.exec(said.name)?.[1];
+  const close = () => {
+    isEditing.value = false;
+    live.reload();
   };
   return (
     <>
@@ -39,14 +48,17 @@ export default function VariablePage({ params }: PageProps) {
         actions={
           found &&
           !owner &&
-          !edited.value && (
+          !found.Lock &&
+          !isEditing.value && (
             <>
-              <button type="button" class="primary" onClick={() => (edited.value = found)}>
-                Edit
-              </button>
-              <Action label="Delete" danger ask={`Delete ${said.name}?`} run={delete_}>
-                <p>Jobs will no longer be able to read it. It will not be deleted if someone has changed it since you opened it.</p>
-              </Action>
+              {canEdit && (
+                <button type="button" class="primary" onClick={() => (isEditing.value = true)}>
+                  Edit
+                </button>
+              )}
+              <DeleteAction what={said.name} url={url} version={found.ModifyIndex} needs="variables:destroy" namespace={namespace} subject={said.name} done={() => go(`${BASE}/variables`)}>
+                Jobs will no longer be able to read it.
+              </DeleteAction>
             </>
           )
         }
@@ -61,21 +73,33 @@ export default function VariablePage({ params }: PageProps) {
       </Head>
       <Trail path={said.name} />
       {owner && <ReleaseNotice jobId={owner} namespace={namespace} />}
-      {edited.value ? (
-        <Editor
-          variable={edited.value}
-          saved={() => {
-            announce(`Saved ${said.name}`);
-            edited.value = undefined;
-            live.reload();
+      {stack && (
+        <p class="notice">
+          <span>
+            The application <a href={applicationLink(stack, namespace)}>{stack}</a> uses this variable whenever it is deployed. Change its values in the{" "}
+            <a href={`${applicationLink(stack, namespace)}/settings`}>application's settings</a>.
+          </span>
+        </p>
+      )}
+      {isEditing.value ? (
+        <Form
+          form="variable-edit"
+          isSecret
+          load={(signal) => get<Variable>(url, { signal })}
+          initial={(variable) => ({ rows: rowsOf(variable.Items ?? {}) })}
+          run={async ({ rows }, variable) => {
+            await put(variableUrl(said.name, namespace, variable.ModifyIndex), { Items: toSave(rows) });
+            return `Saved ${said.name}`;
           }}
-          cancel={() => (edited.value = undefined)}
-          readAgain={async () => (edited.value = await get<Variable>(url))}
-        />
+          done={close}
+          cancel={close}
+        >
+          {({ rows }) => <ItemFields rows={rows} />}
+        </Form>
       ) : (
         <Loaded live={live}>{(variable) => <Items items={variable.Items ?? {}} />}</Loaded>
       )}
-      {found && !owner && <UsedBy key={found.ModifyIndex} variable={said.name} namespace={namespace} />}
+      {found && !owner && !stack && <UsedBy key={found.ModifyIndex} variable={said.name} namespace={namespace} />}
     </>
   );
 }

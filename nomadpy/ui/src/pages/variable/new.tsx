@@ -1,33 +1,32 @@
 /** The new variable page. */
-import { useSignal } from "@preact/signals";
-import { useMemo } from "preact/hooks";
-import { announce } from "../../components/announce.tsx";
-import { Field } from "../../components/field.tsx";
+import { put } from "../../api/client.ts";
+import { Field, NamespaceChoice } from "../../components/field.tsx";
+import { Form } from "../../components/form.tsx";
 import { Head } from "../../components/page.tsx";
+import { initialNamespace } from "../../permissions.ts";
 import { BASE, currentQuery, go, variableLink } from "../../router.ts";
-import { EVERY, session } from "../../session.ts";
-import { Editor } from "./editor.tsx";
+import { ItemFields, variableUrl } from "./editor.tsx";
+import { toSave, withBlankRow } from "./items.ts";
 
 export default function NewVariable() {
-  const chosen = session.namespace.value;
-  const place = useSignal(currentQuery.peek().get("path") ?? "");
-  const namespace = useSignal(chosen === EVERY ? "default" : chosen);
-  const items = useMemo(() => ({}), []);
+  const initial = { path: currentQuery.value.get("path") ?? "", namespace: initialNamespace("variables:write"), rows: withBlankRow({}) };
+  const run = async ({ path, namespace, rows }: typeof initial) => {
+    await put(variableUrl(path.trim(), namespace, 0), { Items: toSave(rows) });
+    go(variableLink(path.trim(), namespace));
+    return `Saved ${path.trim()}`;
+  };
   return (
     <>
       <Head title="New variable" above={[`${BASE}/variables`, "Variables"]} />
-      <div class="form after-form">
-        <Field label="Path" value={place} required hint="Use letters, digits and - _ ~ /. A job can read nomad/jobs/JOB without a policy." />
-        <Field label="Namespace" value={namespace} required />
-      </div>
-      <Editor
-        variable={{ Namespace: namespace.value.trim(), Path: place.value.trim(), ModifyIndex: 0, ModifyTime: 0, Items: items }}
-        saved={() => {
-          announce(`Saved ${place.value.trim()}`);
-          go(variableLink(place.value.trim(), namespace.value.trim()));
-        }}
-        cancel={() => go(`${BASE}/variables`)}
-      />
+      <Form form="variable-new" initial={initial} run={run} cancel={() => go(`${BASE}/variables`)}>
+        {({ path, namespace, rows }) => (
+          <>
+            <Field label="Path" value={path} required hint="Use letters, digits and - _ ~ /. A job can read nomad/jobs/JOB without a policy." />
+            <NamespaceChoice value={namespace} needs="variables:write" />
+            <ItemFields rows={rows} />
+          </>
+        )}
+      </Form>
     </>
   );
 }

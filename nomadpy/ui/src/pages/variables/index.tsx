@@ -7,6 +7,7 @@ import { Head } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { plural } from "../../format.ts";
+import { allows } from "../../permissions.ts";
 import { BASE, currentQuery, variableLink } from "../../router.ts";
 import { EVERY, session } from "../../session.ts";
 import { Trail } from "./trail.tsx";
@@ -46,9 +47,11 @@ export default function Variables() {
       <Head
         title="Variables"
         actions={
-          <a class="button primary" href={withQuery(`${BASE}/variables/new`, { path: folder })}>
-            New variable
-          </a>
+          allows("variables:write") && (
+            <a class="button primary" href={withQuery(`${BASE}/variables/new`, { path: folder })}>
+              New variable
+            </a>
+          )
         }
       />
       {folder && <Trail path={folder} />}

@@ -1,10 +1,10 @@
 /** A host volume's backups: create and restore them, and recover the volume of a lost node. */
-import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
-import { get, path, put, withQuery } from "../../api/client.ts";
+import { type ApiError, get, path, put, withQuery } from "../../api/client.ts";
 import { useLive } from "../../api/live.ts";
 import { Action, DeleteAction } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
+import { Warning } from "../../components/form.tsx";
 import { Box } from "../../components/page.tsx";
 import { actions, ResourceList } from "../../components/resource-list.tsx";
 import { Mark } from "../../components/status.tsx";
@@ -45,6 +45,9 @@ export interface RecoveryPlan {
 export const urlOf = (volume: BackedUpVolume, action: string, query: Record<string, string | boolean> = {}) =>
   withQuery(path`/v1/volume/host/${volume.ID}/${action}`, { namespace: volume.Namespace, ...query });
 
+/** The permission for every action that can discard a volume's data. */
+export const destructive = (volume: BackedUpVolume) => ({ needs: "host-volume-delete", namespace: volume.Namespace }) as const;
+
 export function Backups({ volume }: { volume: BackedUpVolume }) {
   const live = useLive<Backup[] | null>(urlOf(volume, "backups"), []);
   // Listing runs restic on a node, so repeat it only when an operation ends or the node comes or goes.
@@ -52,15 +55,19 @@ export function Backups({ volume }: { volume: BackedUpVolume }) {
   const busy = Boolean(volume.Operation?.Step);
   const unavailable = volume.State === "unavailable";
   const start = (action: string, query = {}) => async () => void (await put(urlOf(volume, action, query)));
+  const restore = (backup: Backup) =>
+    start("restore", { backup: backup.ID })().catch((cause: ApiError) => {
+      throw cause.subcode === "volume-in-use" ? new Error(`${volume.Name} is in use. Stop the jobs under "Used by", and then restore it.`) : cause;
+    });
   const policy = volume.Backup;
   const tools = busy ? (
-    <Action key="cancel" label="Cancel" ask="Cancel the operation?" confirm="Cancel it" danger run={start("cancel")}>
+    <Action {...destructive(volume)} label="Cancel" ask="Cancel the operation?" confirm="Cancel it" danger run={start("cancel")}>
       <p>A canceled restore can leave the volume unavailable until another restore succeeds.</p>
     </Action>
   ) : unavailable ? (
     <Recover volume={volume} />
   ) : (
-    <Action key="backup" label="Back up now" run={start("backup")} />
+    <Action needs="host-volume-create" namespace={volume.Namespace} label="Back up now" run={start("backup")} />
   );
   return (
     <Box title="Backups" tools={tools}>
@@ -86,12 +93,12 @@ export function Backups({ volume }: { volume: BackedUpVolume }) {
             { title: "Reason", cell: (backup) => backup.Reason, minor: true },
             actions((backup) => (
               <>
-                <Action label="Restore" name={`Restore backup ${shortId(backup.ID)}`} danger disabled={busy || (unavailable && !volume.RestoreIncomplete)} ask={`Restore ${volume.Name}?`} run={start("restore", { backup: backup.ID })}>
+                <Action {...destructive(volume)} label="Restore" name={`Restore backup ${shortId(backup.ID)}`} danger disabled={busy || (unavailable && !volume.RestoreIncomplete)} ask={`Restore ${volume.Name}?`} run={() => restore(backup)}>
                   <p>
                     This replaces all of its files with the backup from <Time ns={backup.Time} />. Later writes are lost. Stop the jobs that use it first.
                   </p>
                 </Action>
-                <DeleteAction what={`backup ${shortId(backup.ID)}`} url={urlOf(volume, "backups", { backup: backup.ID })} done={live.reload}>This cannot be undone.</DeleteAction>
+                <DeleteAction {...destructive(volume)} what={`backup ${shortId(backup.ID)}`} url={urlOf(volume, "backups", { backup: backup.ID })} done={live.reload}>This cannot be undone.</DeleteAction>
               </>
             )),
           ]}
@@ -115,29 +122,27 @@ function Progress({ operation: { Kind, Step, Waiting, Error, EndTime } }: { oper
 }
 
 function Recover({ volume }: { volume: BackedUpVolume }) {
-  const planned = useSignal<RecoveryPlan | undefined>(undefined);
-  const plan = planned.value;
-  const kind = plan?.Replica ? "replica" : "backup";
-  const copy = plan?.Replica ?? plan?.Backup;
-  const load = async (signal: AbortSignal) => (planned.value = await get<RecoveryPlan>(urlOf(volume, "recover"), { signal, waitMs: 120_000 }));
+  const kindOf = (plan: RecoveryPlan) => (plan.Replica ? "replica" : "backup");
+  const copyOf = (plan: RecoveryPlan) => (plan.Replica ?? plan.Backup)!;
+  const load = (signal: AbortSignal) => get<RecoveryPlan>(urlOf(volume, "recover"), { signal, waitMs: 120_000 });
   // Recover exactly what the user reviewed. The form requires the checkbox whenever `force` is needed.
-  const run = async () => void (await put(urlOf(volume, "recover", { [kind]: copy!.ID, node_id: plan!.NodeID, force: Boolean(plan!.WriterRisk) })));
+  const run = async (_values: object, plan: RecoveryPlan) => void (await put(urlOf(volume, "recover", { [kindOf(plan)]: copyOf(plan).ID, node_id: plan.NodeID, force: Boolean(plan.WriterRisk) })));
   return (
-    <Action label="Recover on another node" danger ask={`Recover ${volume.Name}?`} confirm="Recover" load={load} run={run}>
-      {plan && (
-        <div class="form">
+    <Action {...destructive(volume)} label="Recover on another node" danger ask={`Recover ${volume.Name}?`} confirm="Recover" load={load} run={run}>
+      {(_fields, plan) => (
+        <>
           <p>
-            This restores the {kind} of {plan.VolumeNames.join(", ") || volume.Name} from <Time ns={copy!.Time} /> on {plan.NodeName}. <b>Writes made after that {kind} are lost.</b> If the host can be
-            repaired soon, wait for it instead.
+            This restores the {kindOf(plan)} of {plan.VolumeNames.join(", ") || volume.Name} from <Time ns={copyOf(plan).Time} /> on {plan.NodeName}. <b>Writes made after that {kindOf(plan)} are lost.</b> If
+            the host can be repaired soon, wait for it instead.
           </p>
           {Boolean(plan.Jobs?.length) && <p>Jobs that use it: {plan.Jobs?.join(", ")}</p>}
-          {[...(plan.Warnings ?? []), plan.WriterRisk].filter(Boolean).map((warning) => <p key={warning} class="bad">{sentence(warning)}</p>)}
+          {[...(plan.Warnings ?? []), plan.WriterRisk].filter(Boolean).map((warning) => <Warning key={warning} text={sentence(warning)} />)}
           {plan.WriterRisk && (
             <label>
               <input type="checkbox" required /> I have checked that the old host is powered off
             </label>
           )}
-        </div>
+        </>
       )}
     </Action>
   );

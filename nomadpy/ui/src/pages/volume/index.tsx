@@ -14,7 +14,8 @@ import { Status } from "../../components/status.tsx";
 import { bytes, shortId } from "../../format.ts";
 import { splitNamespace } from "../../match.ts";
 import { BASE, go, type PageProps } from "../../router.ts";
-import { type BackedUpVolume, Backups } from "./backups.tsx";
+import { namespaceOr } from "../../session.ts";
+import { type BackedUpVolume, Backups, destructive } from "./backups.tsx";
 import { Replica } from "./replica.tsx";
 
 interface Volume extends BackedUpVolume {
@@ -29,7 +30,8 @@ interface Volume extends BackedUpVolume {
 }
 
 export default function VolumePage({ params }: PageProps) {
-  const { name: id, namespace } = splitNamespace(params["id"] ?? "");
+  const { name: id, namespace: given } = splitNamespace(params["id"] ?? "");
+  const namespace = namespaceOr(given);
   const url = withQuery(path`/v1/volume/host/${id}`, { namespace });
   const live = useLive<Volume>(url, [topicOf("HostVolume", id), "Allocation"]);
   // Its state also depends on its node.
@@ -47,7 +49,7 @@ export default function VolumePage({ params }: PageProps) {
         above={[`${BASE}/storage/volumes`, "Volumes"]}
         actions={
           volume && (
-            <Action label="Delete" danger ask={`Delete ${volume.Name}?`} run={delete_}>
+            <Action {...destructive(volume)} label="Delete" danger ask={`Delete ${volume.Name}?`} run={delete_}>
               <p>{volume.PluginID ? "All of its data, including its replica, will be permanently deleted." : "The volume will be deregistered, but its directory will stay on the node."}</p>
             </Action>
           )
@@ -59,7 +61,7 @@ export default function VolumePage({ params }: PageProps) {
         {(found) => (
           <div class="roomy">
             {found.PluginID && <Replica volume={found} />}
-            <Backups key={found.ID} volume={found} />
+            <Backups volume={found} />
             <Box title="Volume">
               <Facts
                 facts={[

@@ -1,17 +1,18 @@
 /** A host volume's replica: its age, its settings and its generations. */
-import { useSignal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { get, put } from "../../api/client.ts";
 import { useEvery } from "../../api/every.ts";
 import { useLive } from "../../api/live.ts";
 import { Action } from "../../components/dialog.tsx";
 import { Time } from "../../components/figures.tsx";
+import { Warning } from "../../components/form.tsx";
 import { NodeLink } from "../../components/links.tsx";
 import { Box, Facts } from "../../components/page.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Mark } from "../../components/status.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { bytes, duration, sentence, shortId } from "../../format.ts";
-import { type BackedUpVolume, type RecoveryPlan, urlOf } from "./backups.tsx";
+import { type BackedUpVolume, destructive, type RecoveryPlan, urlOf } from "./backups.tsx";
 
 interface Generation {
   ID: string;
@@ -43,9 +44,9 @@ export function Replica({ volume }: { volume: BackedUpVolume }) {
   };
   const tools =
     live.data?.State === "off" ? (
-      <Action key="on" label="Replicate" run={set(true)} />
+      <Action {...destructive(volume)} label="Replicate" run={set(true)} />
     ) : (
-      <Action key="off" label="Stop replicating" danger disabled={!live.data} ask={`Delete the replica of ${volume.Name}?`} run={set(false)}>
+      <Action {...destructive(volume)} label="Stop replicating" danger disabled={!live.data} ask={`Delete the replica of ${volume.Name}?`} run={set(false)}>
         <p>All of its generations will be deleted.</p>
       </Action>
     );
@@ -65,7 +66,7 @@ function Details({ volume, status }: { volume: BackedUpVolume; status: Replicati
         <Mark tone={isPending ? "progress" : status.State === "current" && !status.Problem ? "good" : "warning"} />
         <span>
           {status.Time ? <>Copied to <NodeLink id={status.NodeID} /> <Time ns={status.Time} />.</> : isPending ? "The first copy is pending." : "No other node has a copy."}
-          {status.Problem && ` ${status.Problem}. ${status.Remedy.replaceAll("`", "")}`}
+          {status.Problem && <WithCode text={` ${status.Problem}. ${status.Remedy}`} />}
         </span>
       </p>
       {status.State !== "off" && (
@@ -91,17 +92,20 @@ function Generations({ volume, newest }: { volume: BackedUpVolume; newest: numbe
 }
 
 function GoBack({ volume, generation }: { volume: BackedUpVolume; generation: Generation }) {
-  const plan = useSignal<RecoveryPlan | undefined>(undefined);
   const url = urlOf(volume, "restore", { replica: generation.ID });
-  const load = async (signal: AbortSignal) => (plan.value = await get<RecoveryPlan>(url, { signal }));
+  const load = (signal: AbortSignal) => get<RecoveryPlan>(url, { signal });
   return (
     <div>
       <Time ns={generation.Time} />{" "}
-      <Action label="Go back" name={`Go back to generation ${shortId(generation.ID)}`} danger ask={`Restore ${volume.Name}?`} confirm="Restore" load={load} run={async () => void (await put(url))}>
-        <p>
-          The jobs that use {plan.value?.VolumeNames.join(", ")} restart on {plan.value?.NodeName}. <b>{plan.value?.Loss}</b> The current files are set aside.
-        </p>
-        {plan.value?.Warnings?.map((warning) => <p key={warning} class="bad">{sentence(warning)}</p>)}
+      <Action {...destructive(volume)} label="Go back" name={`Go back to generation ${shortId(generation.ID)}`} danger ask={`Restore ${volume.Name}?`} confirm="Restore" load={load} run={async () => void (await put(url))}>
+        {(_fields, plan) => (
+          <>
+            <p>
+              The jobs that use {plan.VolumeNames.join(", ")} restart on {plan.NodeName}. <b>{plan.Loss}</b> The current files are set aside.
+            </p>
+            {plan.Warnings?.map((warning) => <Warning key={warning} text={sentence(warning)} />)}
+          </>
+        )}
       </Action>
     </div>
   );

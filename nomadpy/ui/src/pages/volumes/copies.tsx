@@ -25,7 +25,7 @@ export function Copies() {
           { title: "Location", cell: (copy) => <code class="wrap">{copy.NodeName}:{copy.HostPath}</code> },
           { title: "Set aside", cell: (copy) => <Time ns={copy.Time} />, minor: true },
           actions((copy) => (
-            <DeleteAction what={`the copy of ${copy.Name}`} url={path`/v1/volumes/copy/${copy.ID}`} done={live.reload}>
+            <DeleteAction needs="management" what={`the copy of ${copy.Name}`} url={path`/v1/volumes/copy/${copy.ID}`} done={live.reload}>
               It may have writes that no backup has. Salvage what you need first.
             </DeleteAction>
           )),

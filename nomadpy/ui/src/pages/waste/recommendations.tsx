@@ -66,10 +66,10 @@ export function Recommendations() {
                 right: true,
                 cell: (one) => (
                   <div class="row-actions">
-                    <Action label="Apply" name={`Apply ${change(one)} to ${one.JobID}`} ask={`Update ${one.JobID}?`} run={decide(one, "Apply")}>
+                    <Action label="Apply" needs="submit-job" namespace={one.Namespace} name={`Apply ${change(one)} to ${one.JobID}`} ask={`Update ${one.JobID}?`} run={decide(one, "Apply")}>
                       <p>{change(one)}. This deploys a new version, which replaces the group's allocations.</p>
                     </Action>
-                    <Action label="Dismiss" name={`Dismiss ${change(one)} for ${one.JobID}`} run={decide(one, "Dismiss")} />
+                    <Action label="Dismiss" needs="submit-job" namespace={one.Namespace} name={`Dismiss ${change(one)} for ${one.JobID}`} run={decide(one, "Dismiss")} />
                   </div>
                 ),
               },

@@ -1,11 +1,7 @@
-/** The diff between two job versions. */
-import { type DiffLine, diffLines, type JobDiff } from "../job-diff.ts";
+/** The lines of a diff. */
+import type { DiffLine } from "../job-diff.ts";
 
 const KINDS = { "+": "added", "-": "removed", "±": "changed", " ": undefined } as const;
-
-export function Diff({ diff, same }: { diff: JobDiff; same: string }) {
-  return <DiffLines lines={diffLines(diff)} same={same} />;
-}
 
 /** `same` is shown if there are no lines. */
 export function DiffLines({ lines, same }: { lines: DiffLine[]; same: string }) {
