@@ -11,7 +11,7 @@ GROUPS = "acl agent alert client cluster ingress kv network operator volume".spl
 """The first path segments that have several resources below them."""
 
 OMITTED = {
-    "It is a protocol for programs, not a task for people": "acl/identity acl/login agent/health client/identity cluster/join executor kv/session openapi.json status",
+    "It is a protocol for programs, not a task for people": "acl/identity acl/login agent/health client/identity cluster/join executor kv/session openapi.json",
     "It is used before anyone can sign in": "acl/bootstrap agent/admin-token",
     "It is part of setting up or repairing a host, which needs a shell there": "agent/force-leave agent/join agent/reload agent/server client/metadata cluster/host cluster/join-history cluster/join-token",
     "It changes the cluster's keys or trust, which follows a runbook and can lock out the browser": "agent/keyring cluster/authority cluster/ca-rotation cluster/revocation cluster/revoke operator/keyring",
@@ -28,7 +28,7 @@ OMITTED = {
     "It sends packets on request, and the UI shows the alert for a broken tunnel": "network/tunnel",
     "There is no license to manage": "operator/license",
     "Frameworks manage themselves, and their tasks are in the job list": "framework framework-role",
-    "Capacity planning is occasional, and its commands take many options and job files": "rebalance simulate",
+    "Rebalancing is occasional, and its command takes many options": "rebalance",
     "It can need the storage provider's secrets, which the CLI passes": "volume/external volume/snapshot",
     "The scheduler manages sticky claims, and deleting one is a rare repair": "volume/claim",
 }
