@@ -87,7 +87,8 @@ def fill(api: ApiClient) -> dict[str, str]:
         UI=BROKEN,
     )
     api.put("/v1/jobs", {"Job": web})
-    api.put("/v1/var/app/db", {"Items": {"password": SECRET, "note": HARMLESS}})
+    variable = {"Items": {"password": SECRET, "note": HARMLESS}}
+    until(lambda: api.put("/v1/var/app/db", variable), seconds=60, what="the root key")
     api.put("/v1/kv/txn", [{"KV": {"Verb": "set", "Key": "app/db", "Value": "c2VjcmV0"}}])
     limits = [{"Region": "global", "RegionLimit": {"CPU": 9000}}]
     api.put("/v1/quota/small", {"Name": "small", "Description": HARMLESS, "Limits": limits})
@@ -100,7 +101,7 @@ def fill(api: ApiClient) -> dict[str, str]:
         states = [alloc["ClientStatus"] for alloc in allocs]
         return states == ["running", "running"] and allocs
 
-    alloc = until(placed, seconds=20, what="the job to run")[0]
+    alloc = until(placed, seconds=120, what="the job to run")[0]
     capabilities = [{"AccessMode": "single-node-writer", "AttachmentMode": "file-system"}]
     request = {"Name": "data", "PluginID": "mkdir", "RequestedCapabilities": capabilities}
     volume = api.put("/v1/volume/host/create", {"Volume": request})["Volume"]
