@@ -168,15 +168,19 @@ def repeats_cause(trial: Trial, recording: Recording, damaging: Iterable[Trial])
 
 
 def _second_failures(attempt: Attempt, recording: Recording, failed: Step) -> Iterator[Sequel]:
-    """A retry is no new call, because `repeat` already fails it."""
+    """A retry and the calls that it causes are not new, because other trials already fail them."""
     usual = {step.call for step in recording.steps}
     starts_over = failed.is_late or outer_retry(failed, attempt.steps, recording.steps)
-    new_steps = [
-        step
-        for step in attempt.steps[attempt.steps.index(failed) + 1 :]
-        if not (step in recording.steps or step.call == failed.call or step.is_preparation)
-        and not (starts_over and step.call in usual)
-    ]
+
+    def is_new(step: Step) -> bool:
+        if step in recording.steps or step.call == failed.call or step.is_preparation:
+            return False
+        # A fallback can have the same name as a usual call, as a Redis GET does.
+        return step.call not in usual or (
+            step.call.caller == failed.call.caller and not starts_over
+        )
+
+    new_steps = list(filter(is_new, attempt.steps[attempt.steps.index(failed) + 1 :]))
     for step in sampled(new_steps)[:_MAX_NEW_STEPS]:
         # A fallback must cope with an outage. A compensation is only expected to survive one failure.
         wanted = (

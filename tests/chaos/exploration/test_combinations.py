@@ -160,6 +160,8 @@ def test_a_retry_is_no_new_call_but_can_be_blocked_to_look_behind_it():
     buy = recorded(ORDER, CHARGE, RESERVE)
     attempt = attempted(buy, ORDER, CHARGE, failed(RESERVE, "drop"), ORDER, CHARGE, RESERVE)
     assert Sequels(INVARIANT).after(attempt, buy) == ([], [])
+    direct = attempted(buy, failed(ORDER, "lose-reply"), CHARGE, RESERVE, ORDER, CHARGE, RESERVE)
+    assert Sequels(INVARIANT).after(direct, buy) == ([], [])
     assert without_retry(attempt, buy).spec == f"drop={RESERVE} + repeat={ORDER} #2"
 
 
