@@ -1,7 +1,7 @@
 """Find the paths that worked before a release, and now fail part of the time. Other paths can hide that in a service's total."""
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import UNSET
@@ -30,7 +30,8 @@ class FlakyPath(NamedTuple):
 class FlakyPaths:
     """Keeps the recent tallies of each service."""
 
-    def __init__(self, traffic: Mapping[str, TrafficBaseline]) -> None:
+    def __init__(self, traffic: Mapping[str, TrafficBaseline], working: Collection[str]) -> None:
+        self._working = working
         self._traffic = traffic
         self._recent: dict[str, deque[tuple[float, Tally]]] = defaultdict(deque)
 
@@ -49,7 +50,7 @@ class FlakyPaths:
             if baseline.path_error_ratios is UNSET:
                 continue
             failing = {tally.path for _, tally in recent if tally.status >= 500}
-            for path in sorted(failing.intersection(baseline.working_paths)):
+            for path in sorted(failing.intersection(self._working)):
                 rows = [(time_s, tally) for time_s, tally in recent if tally.path == path]
                 usual_ratio = max(baseline.error_ratio, baseline.path_error_ratios.get(path, 0))
                 if flaky := _assess(path, rows, usual_ratio):

@@ -83,7 +83,7 @@ class Symptoms:
         self._urls_since_s: dict[str, float] = {}
         self._url_scores: dict[str, float] = {}
         self._streaks: dict[str, _Run] = {}
-        self._flaky_paths = FlakyPaths(self._traffic)
+        self._flaky_paths = FlakyPaths(self._traffic, self._working)
         self._intervals: dict[str, _Run] = {}
         self._bad_intervals: dict[str, list[_Run]] = defaultdict(list)
 
@@ -158,9 +158,9 @@ class Symptoms:
                 text = f'{errors} of {requests} requests to service "{service}" failed'
                 yield Symptom(text, is_lasting)
         for flaky in self._flaky_paths.find():
-            if flaky.path not in self._outages:
-                text = f"{flaky.path} worked before, but {flaky.errors} of its last {flaky.requests} requests failed"
-                yield Symptom(text, flaky.is_lasting)
+            text = f"{flaky.path} worked before, but {flaky.errors} of its last {flaky.requests} requests failed"
+            # If it was failing when the release began, only an experiment can blame the release.
+            yield Symptom(text, flaky.is_lasting and flaky.path not in self._outages)
 
 
 def slowness(baseline: Baseline, observations: Sequence[Observation]) -> str | None:

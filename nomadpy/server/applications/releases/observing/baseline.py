@@ -1,6 +1,7 @@
 """Note what works just before a release. Its watch looks for anything among that which stops working."""
 
 import asyncio
+import itertools
 import statistics
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -32,6 +33,7 @@ from nomadpy.state.engine.snapshot import Snapshot
 _BASELINE_S = 300
 _MAX_PATHS = 50
 _RATIO_REQUESTS = 50
+_OUTAGE_REQUESTS = 5
 _LATEST_REQUESTS = 3
 """This many of a path's last requests show whether it works or fails."""
 _USUAL_REQUESTS = 10
@@ -82,10 +84,16 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
         failing_paths=tuple(sorted(failing)),
         medians_ms=medians_ms,
         path_error_ratios={
-            path: ratio
-            for path in medians_ms
-            if (ratio := _usual_ratio([request.failed for request in by_path[path]]))
+            path: ratio for path in medians_ms if (ratio := _scattered_ratio(by_path[path]))
         },
+    )
+
+
+def _scattered_ratio(requests: Sequence[LoggedRequest]) -> float:
+    """Return one path's share of server errors, apart from those in long runs, which were outages."""
+    runs = (list(run) for _, run in itertools.groupby(request.failed for request in requests))
+    return _usual_ratio(
+        [failed for run in runs if not (run[0] and len(run) >= _OUTAGE_REQUESTS) for failed in run]
     )
 
 
