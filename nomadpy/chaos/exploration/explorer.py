@@ -116,6 +116,7 @@ class Explorer:
         """Whether each shape in the invariant's output changes with further damage."""
         self._lasting_shapes: set[str] = set()
         self._hides_violations = False
+        self._is_unsteady = False
         self._first_masked: int | None = None
         """The position of the attempt since which the invariant has been failing."""
         self._late_damage_s = max(scope.settle_s, scope.patience_s / 3)
@@ -586,20 +587,36 @@ class Explorer:
         with_workers = is_patient or trial.is_repeated or bool(trial.step and trial.step.is_late)
         patience_s = timeout_s if self._awaits_recovery else min(_PROMPT_RECOVERY_S, timeout_s)
         stuck = await self._recovery.find_stuck(
-            recording, attempt, patience_s, with_workers=with_workers
+            recording, attempt, patience_s, with_workers=with_workers, is_strict=trial.is_repeated
         )
         if stuck is None:
             return True
         if await self._note_crashes(attempt):
             # The restart delay is not the application's doing.
-            stuck = next(s.subject for s in attempt.symptoms if s.kind == CRASH)
-        elif self._awaits_recovery:
-            text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
-            attempt.symptoms.append(Symptom(STUCK, text, stuck))
-        else:
+            crashed = next(s.subject for s in attempt.symptoms if s.kind == CRASH)
+            await self._repair(recording, attempt, crashed)
+            return False
+        if not self._awaits_recovery:
             self.exploration.slow_recoveries[trial] = stuck
         await self._repair(recording, attempt, stuck)
+        if self._awaits_recovery and await self._is_steady(recording):
+            text = f"{stuck or 'the application'} did not work again within {timeout_s:g}s"
+            attempt.symptoms.append(Symptom(STUCK, text, stuck))
         return False
+
+    async def _is_steady(self, recording: Recording) -> bool:
+        """A failure is to blame only if the application works steadily once it has been restarted."""
+        control = Attempt(None)
+        stuck = await self._recovery.find_stuck(
+            recording, control, _PROMPT_RECOVERY_S, with_workers=True, is_strict=True
+        )
+        if stuck is not None:
+            self.exploration.error = (
+                f"Cannot tell whether the application recovers, because {recording.name} also fails "
+                "without any fault after a restart. This machine or the nodes may be overloaded."
+            )
+            self._is_unsteady = True
+        return stuck is None
 
     async def _repair(self, recording: Recording, attempt: Attempt, stuck: str) -> None:
         callers = sorted({step.call.caller for step in recording.steps})
@@ -641,6 +658,8 @@ class Explorer:
             singles = [trial for trial in trials if not trial.is_repeated]
             repeats = [trial for trial in trials if trial.is_repeated]
             for trial in (*repeats, *singles, *filter(None, map(Trial.as_repeated, singles))):
+                if self._is_unsteady:
+                    return
                 if attempt := await self._stuck_attempt(service, trial):
                     await self._check_for_leak(service, attempt, singles)
                     break
@@ -649,7 +668,7 @@ class Explorer:
         """Try a failure with the whole recovery timeout, and return the attempt if the application did not recover."""
         self.activity = f"Checking whether {service or 'it'} recovers from {trial.spec}"
         attempt = await self._attempt(trial, is_evidence=False)
-        if not attempt.is_injected:
+        if not attempt.is_injected or self._is_unsteady:
             return None
         self.exploration.slow_recoveries.pop(trial, None)
         return attempt if any(symptom.kind == STUCK for symptom in attempt.symptoms) else None

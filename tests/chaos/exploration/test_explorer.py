@@ -410,6 +410,16 @@ async def test_the_failure_that_takes_the_last_connection_is_not_blamed_for_a_le
     assert "leaked" in exploration.findings()[0].sentence
 
 
+async def test_an_application_that_is_unsteady_even_after_a_restart_is_not_blamed(explore):
+    class Overloaded(Model):
+        async def find_stuck(self, _recording, _attempt, _patience_s, *, is_strict=False, **_):
+            return "web" if is_strict else None
+
+    status, accused, exploration = await explore(Overloaded())
+    assert (status, accused) == (3, set())
+    assert exploration.error.startswith("Cannot tell whether the application recovers")
+
+
 async def test_a_slow_recovery_within_the_timeout_is_handled(explore):
     status, _, exploration = await explore(Pooled(*RESETS, size=1, outage_s=RECOVERY_S - 1))
     assert (status, report.as_json(exploration)["Notes"]) == (0, [])

@@ -46,7 +46,8 @@ class Recorder:
             if failure and (failure.startswith("status 4") or _CLOCK.monotonic() > deadline_s):
                 raise CliError(
                     f"{request.name} failed before any fault was injected ({failure}). It must succeed every time. "
-                    "If it needs a login, add -header or -cookie, and for an outside dependency -allow-outside."
+                    "If it needs a login, add -header or -cookie, and for an outside dependency -allow-outside. "
+                    "On overloaded nodes, its own timeouts can also fail it."
                 )
             await asyncio.sleep(_RETRY_S if failure else QUIET_S)
             sightings = list(self._relays.sightings.values())

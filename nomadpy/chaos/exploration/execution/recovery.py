@@ -27,18 +27,24 @@ class Recovery:
         self._deadline_s = 0.0
 
     async def find_stuck(
-        self, recording: Recording, attempt: Attempt, patience_s: float, *, with_workers: bool
+        self,
+        recording: Recording,
+        attempt: Attempt,
+        patience_s: float,
+        *,
+        with_workers: bool,
+        is_strict: bool = False,
     ) -> str | None:
         """Send the request until it works again, which also refills connection pools. Raises CliError.
 
         Return the service at which it still stops after `patience_s`, "" if that is unknown, or None if it works.
+        is_strict: whether it must succeed several times in a row even if it has not failed.
         """
         self._sender.select(recording)
         self._deadline_s = _CLOCK.monotonic() + patience_s
         backlog = self._sender.sent - self._caught_up.get(recording.name, 0)
         with_workers = with_workers or backlog > _MAX_BACKLOG
-        is_repeated = attempt.trial is not None and attempt.trial.is_repeated
-        needed = _STEADY if is_repeated else 1
+        needed = _STEADY if is_strict else 1
         reattachments = 0
         while needed:
             stuck = await self._stuck_service(recording, attempt, with_workers=with_workers)
