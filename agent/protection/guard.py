@@ -22,7 +22,7 @@ from nomadpy.agent.protection import ranking
 from nomadpy.agent.protection.disk import DiskWatch
 from nomadpy.agent.protection.reservation import Reservation
 from nomadpy.agent.protection.share import LOW_MB, available_mb
-from nomadpy.agent.protection.throttling import ThrottleWatch
+from nomadpy.agent.protection.throttling import ThrottleWatch, starved_share
 from nomadpy.agent.resources.counters import CgroupCounters, throttling
 from nomadpy.agent.runner.observers import TaskChange
 from nomadpy.agent.runner.task_machine import LIVE
@@ -128,6 +128,11 @@ class MemoryGuard:
         text = text.replace(RAISE_MEMORY, RAISE_MEM_LIMIT) if task.is_compose else text
         return replace(result, oom_killed=was_killed, limits_met=text)
 
+    def cgroups_of(self, namespace: str, job_ids: Collection[str]) -> list[tuple[str, list[str]]]:
+        """Return the job ID and the cgroups of each running task of these jobs."""
+        tasks = (task for task in self._tasks.values() if task.namespace == namespace)
+        return [(task.job_id, task.cgroups) for task in tasks if task.job_id in job_ids]
+
     def findings(self) -> tuple[MemoryFinding, ...]:
         """Return the recent incidents, and the job that a shortage is about to kill."""
         since_s, tasks = self._clock.monotonic() - REPORT_S, list(self._tasks.values())
@@ -140,6 +145,16 @@ class MemoryGuard:
                     f"The host is running out of memory: {ranking.describe_usage(task, tasks)}"
                 )
                 findings.append(_finding("memory-pressure", task, message, _shortage_fix(task)))
+        reported = {
+            (finding.namespace, finding.job_id) for finding in findings if "memory" in finding.kind
+        }
+        for task in tasks:
+            if task.is_nearing_limit and (task.namespace, task.job_id) not in reported:
+                message = f"Its memory keeps growing, and is at {task.trend.used_mb:.0f} of its limit of {task.limit_mb:.0f} MiB"
+                advice = RAISE_MEM_LIMIT if task.is_compose else RAISE_MEMORY
+                findings.append(
+                    _finding("memory-pressure", task, message, f"Fix its leak, or {advice}.")
+                )
         return tuple(findings)
 
     def _new_task(self, change: TaskChange) -> _Task | None:
@@ -195,6 +210,7 @@ class MemoryGuard:
                         process.oom_kills(t.cgroups),
                         process.rejected_forks(t.cgroups),
                         throttling(t.cgroups) if t.throttling else None,
+                        starved_share(t.cgroups) if t.throttling else None,
                     )
                     for t in tasks
                 ],
@@ -204,9 +220,14 @@ class MemoryGuard:
             message = f"It saturated the host's disk at {busiest[1]:.0f} MiB/s, which slows down every other service"
             fix = "If this is not a one-time job, reduce its I/O, or give it another disk or host."
             self._record("disk-saturated", by_cgroup[busiest[0]], message, fix)
-        for task, (reading, oom_kills, rejected_forks, throttled) in zip(
-            tasks, readings, strict=True
-        ):
+        for task, values in zip(tasks, readings, strict=True):
+            reading, oom_kills, rejected_forks, throttled, starved = values
+            if starved and not (throttled and throttled[0]):
+                message = (
+                    f"It waited for a CPU for {starved:.0%} of a minute, because its host is busy"
+                )
+                fix = "Find the load with `nomadpy top`, then move work away or add a host."
+                self._record("cpu-throttled", task, message, fix)
             if throttled:
                 self._check_throttling(task, now_s, throttled[0])
             if oom_kills > task.oom_kills:  # A task can survive the loss of one process.

@@ -82,6 +82,15 @@ class Consumer:
         return max(0, size_mb - self.trend.used_mb) if size_mb > self.reserved_mb else 0
 
     @property
+    def is_nearing_limit(self) -> bool:
+        """Whether it uses over half of its own limit, and its growth would reach that in a few minutes."""
+        used_mb = self.trend.used_mb
+        return (
+            self.limit_mb / 2 < used_mb
+            and used_mb + self.trend.mb_per_s * _FORECAST_S > self.limit_mb
+        )
+
+    @property
     def score(self) -> int:
         """Its oom_score_adj. Every task ranks above the platform, which so needs no setting that its children would inherit."""
         if not self.excess_mb:

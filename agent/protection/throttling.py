@@ -1,4 +1,9 @@
-"""Notice that a task's CPU limit holds it back for long. Pure."""
+"""Notice that a task's CPU limit or a busy host holds it back for long."""
+
+import contextlib
+import re
+from collections.abc import Sequence
+from pathlib import Path
 
 WINDOW_S = 60
 _PERIOD_S = 0.1
@@ -21,3 +26,13 @@ class ThrottleWatch:
             return None
         self._start = now_s, periods
         return share if share >= _MIN_SHARE else None
+
+
+def starved_share(cgroups: Sequence[str]) -> float | None:
+    """Return the share of the last minute in which a task waited for a CPU, if that is high. This needs cgroup v2, and blocks."""
+    for directory in cgroups:
+        with contextlib.suppress(OSError):
+            text = Path(directory, "cpu.pressure").read_text(encoding="ascii")
+            if waited := re.search(r"full .*avg60=(\d+)", text):
+                return share if (share := int(waited[1]) / 100) >= _MIN_SHARE else None
+    return None

@@ -1,15 +1,18 @@
-"""Explain why a check cannot connect, from the TCP ports that its tasks listen on."""
+"""Inspect a task's TCP sockets, to explain why a check cannot connect or why requests are stuck."""
 
 import contextlib
 import ipaddress
 import os
 import struct
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from nomadpy.agent.services.addresses import Place
 
 _LISTEN = "0A"
+_OPEN = ("01", "02")
+"""Established, or still connecting."""
 _MAX_PROCESSES = 256
 _MAX_LISTED = 4
 
@@ -45,6 +48,23 @@ def listeners_of(pids: Sequence[int], *, has_own_network: bool) -> list[Listener
     except OSError:
         return None
     return [listener for name, listener in sockets.items() if name in owned]
+
+
+def peers_of(pids: Sequence[int]) -> Counter[str]:
+    """Count one task's outgoing connections by address and port. Blocks."""
+    if not 0 < len(pids) <= _MAX_PROCESSES:
+        return Counter()
+    try:
+        owned = {target for pid in pids for target in _open_files(pid)}
+        rows = [row for row in _tcp_table(pids[0]) if f"socket:[{row[9]}]" in owned]
+    except OSError:
+        return Counter()
+    served = {_endpoint(row[1]).port for row in rows if row[3] == _LISTEN}
+    return Counter(
+        str(_endpoint(row[2]))
+        for row in rows
+        if row[3] in _OPEN and _endpoint(row[1]).port not in served
+    )
 
 
 def describe_listeners(
@@ -99,14 +119,21 @@ def _open_files(pid: int) -> Iterator[str]:
 
 
 def _listening_sockets(pid: int) -> Iterator[tuple[str, Listener]]:
-    """Yield those of the process's network namespace. psutil reads only the caller's."""
+    return (
+        (f"socket:[{row[9]}]", _endpoint(row[1])) for row in _tcp_table(pid) if row[3] == _LISTEN
+    )
+
+
+def _tcp_table(pid: int) -> Iterator[list[str]]:
+    """Yield the sockets of the process's network namespace. psutil reads only the caller's."""
     for table in sorted({"tcp", "tcp6"}.intersection(os.listdir(f"/proc/{pid}/net"))):
         with open(f"/proc/{pid}/net/{table}", encoding="ascii") as file:
-            for fields in map(str.split, file):
-                if fields[3] == _LISTEN:
-                    address, port = fields[1].split(":")
-                    # The kernel prints each 32-bit word in the host's byte order.
-                    words = struct.iter_unpack(">I", bytes.fromhex(address))
-                    ip = ipaddress.ip_address(b"".join(struct.pack("=I", *word) for word in words))
-                    ip = getattr(ip, "ipv4_mapped", None) or ip
-                    yield f"socket:[{fields[9]}]", Listener(int(port, 16), str(ip))
+            yield from map(str.split, file)
+
+
+def _endpoint(text: str) -> Listener:
+    address, port = text.split(":")
+    # The kernel prints each 32-bit word in the host's byte order.
+    words = struct.iter_unpack(">I", bytes.fromhex(address))
+    ip = ipaddress.ip_address(b"".join(struct.pack("=I", *word) for word in words))
+    return Listener(int(port, 16), str(getattr(ip, "ipv4_mapped", None) or ip))

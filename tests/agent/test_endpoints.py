@@ -79,6 +79,7 @@ async def test_every_method_of_a_node_is_served() -> None:
             "ClientFaults.Check",
             "ClientFaults.Relay",
             # These are registered in nomadpy/daemon/setup/client_setup.py.
+            "Client.OpenConnections",
             "Client.RequestFigures",
             "Client.RequestsInProgress",
             "Client.SearchRequests",

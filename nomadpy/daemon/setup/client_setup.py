@@ -1,6 +1,7 @@
 """Build the client from its configuration, including drivers, the proxy and server connections."""
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -53,6 +54,7 @@ from nomadpy.agent.servers.known_servers import remember_servers
 from nomadpy.agent.servers.link import Attachments, caller_of_servers
 from nomadpy.agent.servers.server_list import ServerList
 from nomadpy.agent.services.certificates import NodeProof
+from nomadpy.agent.services.connections import open_connections
 from nomadpy.agent.task_logs.reader import RotatedLogs
 from nomadpy.agent.task_logs.receiver import NodeLabels
 from nomadpy.agent.task_logs.service import TaskLogService, live_logs
@@ -310,6 +312,7 @@ class ClientParts:
         self._consul_attributes = consul_attributes(config, serves_dns=dns is not None)
         agent.publish_attributes("builtin-consul", self._consul_attributes)
         agent.register_endpoints(self._calls)
+        self._calls.register(requests.CLIENT_CONNECTIONS, partial(open_connections, agent.memory))
         self._calls.guard = Guard(agent.tokens, self._held_allocations)
         bridge = network_settings(config).bridge
         gateways = InterfaceScan(lambda: local_addresses(bridge))

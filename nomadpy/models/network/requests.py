@@ -61,6 +61,14 @@ class StuckRequests(Wire, frozen=True, kw_only=True):
     longest_seconds: int
 
 
+class OpenConnections(Wire, frozen=True, kw_only=True):
+    """A job's outgoing TCP connections to one peer, which is a name or an address, with a port."""
+
+    job_id: str
+    peer: str
+    count: int
+
+
 def merge_stuck(rows: Iterable[StuckRequests]) -> list[StuckRequests]:
     """Return one row for each method and path, with the most requests first."""
     merged: dict[tuple[str, str], StuckRequests] = {}
@@ -148,6 +156,20 @@ class NodeInProgress(Call, frozen=True, kw_only=True, omit_defaults=True):
     """allocs: by ID, without those that are idle and no longer routed."""
 
     allocs: dict[str, InstanceRequests] = msgspec.field(default_factory=dict)
+
+
+class NodeConnectionsRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """Client.OpenConnections: a query that a server has authorized."""
+
+    node_id: str = ""
+    namespace: str
+    job_ids: tuple[str, ...]
+
+
+class NodeConnections(Call, frozen=True, kw_only=True, omit_defaults=True):
+    """The most frequent peers of each task."""
+
+    connections: tuple[OpenConnections, ...] = ()
 
 
 class InProgressRequest(Call, frozen=True, kw_only=True, omit_defaults=True):
@@ -250,7 +272,7 @@ class ReleaseMark(Wire, frozen=True, kw_only=True):
 class RequestFigures(Wire, frozen=True, kw_only=True):
     """The requests from Since to Until, in Unix seconds. Those before CompleteSince may be missing.
 
-    PathsHidden is set if paths and clients were left out, because the caller lacks read-logs.
+    PathsHidden is set if paths and clients were left out, because the caller lacks read-logs. Connections is empty unless requests are stuck.
     """
 
     since: int = 0
@@ -263,6 +285,7 @@ class RequestFigures(Wire, frozen=True, kw_only=True):
     releases: list[ReleaseMark] = msgspec.field(default_factory=list)
     sampled: bool = False
     paths_hidden: bool = False
+    connections: list[OpenConnections] = msgspec.field(default_factory=list)
     unreachable: list[UnreachableNode] = msgspec.field(default_factory=list)
 
 

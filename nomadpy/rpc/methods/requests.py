@@ -4,6 +4,8 @@ from nomadpy.models.envelope import Answer
 from nomadpy.models.network.requests import (
     InProgress,
     InProgressRequest,
+    NodeConnections,
+    NodeConnectionsRequest,
     NodeFigures,
     NodeFiguresRequest,
     NodeInProgress,
@@ -48,6 +50,13 @@ CLIENT_IN_PROGRESS = Method(
     name="Client.RequestsInProgress",
     request=NodeInProgressRequest,
     reply=NodeInProgress,
+    where="node",
+    roles=SERVERS,
+)
+CLIENT_CONNECTIONS = Method(
+    name="Client.OpenConnections",
+    request=NodeConnectionsRequest,
+    reply=NodeConnections,
     where="node",
     roles=SERVERS,
 )

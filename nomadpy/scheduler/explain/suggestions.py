@@ -8,7 +8,7 @@ import difflib
 import functools
 import math
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -135,6 +135,7 @@ def suggest(facts: Facts) -> list[str]:
         *_datacenters(facts),
         *_drivers(facts),
         *_constraints(facts),
+        *_neighbors(facts),
         *_volumes(facts),
         *_sizes(facts),
         *_exits(facts),
@@ -147,6 +148,14 @@ def suggest(facts: Facts) -> list[str]:
             "each requirement is met by at least one node, but no node meets all of them; see the nodes below"
         )
     return suggestions
+
+
+def _neighbors(facts: Facts) -> Iterator[str]:
+    kinds = {obstacle.kind for verdict in facts.verdicts for obstacle in verdict.obstacles or ()}
+    if WITH_JOB in kinds:
+        yield "it must run with another job; start that job, or free capacity on its nodes"
+    if WITHOUT_JOB in kinds:
+        yield "it must run away from another job; add a node, or stop that job"
 
 
 def distinct_text(problem: str, node: str) -> str:

@@ -102,16 +102,25 @@ def slow_requests(facts: Facts) -> Results:
                 # The requests have done the waiting.
                 yield problem._replace(wait_s=0)
                 continue
-            if service.slow < max(MIN_SLOW_REQUESTS, MIN_SLOW_RATIO * service.requests):
+            paths = [path for path in service.slowest_paths if not _is_long_poll(path)]
+            slow = service.slow - sum(
+                path.slow for path in service.slowest_paths if _is_long_poll(path)
+            )
+            if slow < max(MIN_SLOW_REQUESTS, MIN_SLOW_RATIO * service.requests):
                 continue
             cause = (
-                f"{service.slow / service.requests:.0%} of requests to {_target(facts, condition, service)} "
+                f"{slow / service.requests:.0%} of requests to {_target(facts, condition, service)} "
                 f"take {SLOW_MS // 1000}s or more, and up to {service.max_ms / 1000:.0f}s"
             )
-            yield _problem(facts, condition, "warning", cause, service.jobs, service.slowest_paths)
+            yield _problem(facts, condition, "warning", cause, service.jobs, paths)
     for alert in values(facts.state.rows(ALERTS)):
         if alert.kind == "ingress-slow" and _lacks_evidence(facts, alert):
             yield Unknown(alert.id)
+
+
+def _is_long_poll(path: PathRequests) -> bool:
+    """Requests that do not normally take this long raise the alert while they are stuck."""
+    return path.method == "GET" and not path.errors and path.p50_ms >= STUCK_ALERT_S * 1000
 
 
 def _lacks_evidence(facts: Facts, alert: Alert) -> bool:
@@ -226,6 +235,8 @@ def _recent_release(
     latest_start_ns = facts.now_ns - _WAITS_S[condition.kind] * SECOND
     start_ns = restart_ns or (stored.start_time if stored else latest_start_ns)
     for mark in reversed(facts.releases_of(facts.state, condition.namespace, job_ids)):
+        if mark.stack and mark.number == 1:
+            break  # Everything begins after a stack's first release.
         was_undone = 0 < mark.undone_time <= start_ns
         if start_ns - _RECENT_RELEASE_NS <= mark.time <= start_ns and not was_undone:
             return f". This began after {mark.label} ({timestamp(mark.time)})"

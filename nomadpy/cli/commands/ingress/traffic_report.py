@@ -40,6 +40,8 @@ def sections(figures: RequestFigures, stack: str = "") -> Iterator[tuple[str, st
             for row in stuck[:MAX_PATHS]
         )
         yield "Stuck Requests", table("Path|Waiting|Longest", waiting)
+    if figures.connections:
+        yield "Open Connections", _connections(figures, stack)
     if not figures.total.requests:
         return
     if figures.history:
@@ -127,6 +129,18 @@ def summary(figures: RequestFigures) -> str:
             *stuck,
             ("Latency", ", ".join(f"{name} {_latency(ms)}" for name, ms in percentiles.items())),
         ]
+    )
+
+
+def _connections(figures: RequestFigures, stack: str) -> str:
+    rows = (
+        [row.job_id.removeprefix(f"{stack}-"), one_line(row.peer), f"{row.count:,}"]
+        for row in figures.connections
+    )
+    return (
+        table("Service|Connected To|Connections", rows)
+        + "\n\nA peer with one connection per stuck request is probably not responding."
+        + "\nIf every peer has far fewer, check for an exhausted connection or worker pool."
     )
 
 

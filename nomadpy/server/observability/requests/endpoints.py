@@ -14,6 +14,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.units import SECOND
 from nomadpy.server.kernel.endpoint_base import Services, written
 from nomadpy.server.observability.requests import parameters, scope
+from nomadpy.server.observability.requests.connections import open_connections
 from nomadpy.server.observability.requests.figures import request_figures
 from nomadpy.server.observability.requests.in_progress import RequestsInProgress
 from nomadpy.server.observability.requests.listing import SETTLE_NS, list_requests
@@ -58,6 +59,9 @@ class RequestEndpoints:
         figures = replace(figures, releases=in_period)
         if not context.principal.rights.allows("namespace:read-logs", namespace):
             figures = _without_paths(figures)
+        elif stuck := {job_id for row in figures.services if row.stuck for job_id in row.jobs}:
+            connections = await open_connections(self._core, self._router, namespace, stuck)
+            figures = replace(figures, connections=connections)
         if not context.principal.rights.allows("node:read"):
             figures = replace(figures, unreachable=without_names(figures.unreachable))
         return written(figures)

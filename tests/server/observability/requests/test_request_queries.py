@@ -330,3 +330,11 @@ async def test_stuck_requests_raise_an_alert_before_any_has_ended(tmp_path):
         assert alert.worst_path == "POST /orders/:id"
         figures = msgspec.convert(await get(world, requests.FIGURES), RequestFigures)
         assert "POST /orders/:id  4" in dict(traffic_report.sections(figures))["Stuck Requests"]
+
+
+async def test_long_polls_raise_no_alert(tmp_path):
+    async with running() as world, contextlib.AsyncExitStack() as stack:
+        node = await Ingress(world, tmp_path / "n0").attach(stack)
+        await world.register(SITE)
+        await node.serve_for(240, ms=25_000)
+        assert not alerts(world, "ingress-slow")

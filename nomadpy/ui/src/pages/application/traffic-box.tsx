@@ -103,6 +103,7 @@ function Stuck({ traffic }: { traffic: Traffic }) {
           ]}
         />
       )}
+      {traffic.Connections.length > 0 && <p class="hint">Open connections: {traffic.Connections.map((row) => `${row.Count} from ${row.JobID} to ${row.Peer}`).join(", ")}.</p>}
     </div>
   );
 }

@@ -44,6 +44,7 @@ export interface Traffic {
   Releases: { Number: number; Time: number }[];
   Sampled: boolean;
   PathsHidden: boolean;
+  Connections: { JobID: string; Peer: string; Count: number }[];
   Unreachable: Unreachable[];
 }
 
