@@ -33,6 +33,7 @@ class FlakyPaths:
     def __init__(self, traffic: Mapping[str, TrafficBaseline], working: Collection[str]) -> None:
         self._working = working
         self._traffic = traffic
+        self._lasting: set[str] = set()
         self._recent: dict[str, deque[tuple[float, Tally]]] = defaultdict(deque)
 
     def add(self, tallies: Sequence[Tally], now_s: float) -> None:
@@ -53,11 +54,15 @@ class FlakyPaths:
             for path in sorted(failing.intersection(self._working)):
                 rows = [(time_s, tally) for time_s, tally in recent if tally.path == path]
                 usual_ratio = max(baseline.error_ratio, baseline.path_error_ratios.get(path, 0))
-                if flaky := _assess(path, rows, usual_ratio):
+                # Once errors have lasted, a lucky stretch must not end the symptom.
+                factor = 1 if path in self._lasting else 2
+                if flaky := _assess(path, rows, factor * usual_ratio + _RATIO_MARGIN):
+                    if flaky.is_lasting:
+                        self._lasting.add(path)
                     yield flaky
 
 
-def _assess(path: str, rows: list[tuple[float, Tally]], usual_ratio: float) -> FlakyPath | None:
+def _assess(path: str, rows: list[tuple[float, Tally]], max_ratio: float) -> FlakyPath | None:
     """The errors of the visitor who has the most do not count, unless all requests come from one address, as behind a CDN."""
     failed = [(time_s, tally) for time_s, tally in rows if tally.status >= 500]
     first_s, last_s = failed[0][0], failed[-1][0]
@@ -70,7 +75,7 @@ def _assess(path: str, rows: list[tuple[float, Tally]], usual_ratio: float) -> F
     errors = by_visitor.total() - ignored
     requests = sum(tally.requests for _, tally in rows) - ignored
     successes_since = sum(tally.requests for time_s, tally in rows if time_s > last_s)
-    limit = max(_MIN_ERRORS, (2 * usual_ratio + _RATIO_MARGIN) * requests)
+    limit = max(_MIN_ERRORS, max_ratio * requests)
     if errors < limit or successes_since >= _RECOVERED_REQUESTS:
         return None
     is_lasting = errors >= _LASTING_ERRORS and last_s - first_s >= _LASTING_S
