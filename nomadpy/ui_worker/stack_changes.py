@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from nomadpy.api_client.client import Client
-from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.variables import read_items
 from nomadpy.importers.model import slug
 from nomadpy.models.stacks.variables import variables_path
@@ -48,8 +48,6 @@ def variables(client: Client, request: OperationRequest) -> Row:
     """Change a stack's variables, and return their states and versions. Values never reach the browser."""
     namespace = client.settings.namespace
     state = read_stack(client, namespace, slug(request.subject))
-    if not state.jobs:
-        raise ApiError(404, f'Application "{state.name}" not found', "reading the stack")
     path = variables_path(state.name)
 
     def versions_of(values: Mapping[str, str]) -> dict[str, str]:
@@ -108,13 +106,9 @@ def compose(client: Client, request: OperationRequest) -> Row:
         raise CliError("Use lowercase letters, digits and single hyphens in the name.")
     with _lock(client) as lock:
         held = None if form.dry_run else lock
-        if held:
-            lock.acquire(client.settings.namespace, name)
-        if form.previous_compose is None:
-            if read_stack(client, client.settings.namespace, name).jobs:
-                raise ChangedError(f'The application "{name}" already exists.')
-        elif running_compose_file(client, name) != form.previous_compose:
-            raise ChangedError(f'Someone has deployed another Compose file as "{name}".')
+        # The seals of a confirmed plan cover every change since then.
+        if form.seals is None:
+            _check_previous(client, name, form.previous_compose)
         plan = plan_pasted(client, name, form.compose, form.env, prune=form.prune, lock=held)
         return _apply(client, [plan], form.seals, is_dry_run=form.dry_run)
 
@@ -139,6 +133,14 @@ def restore(client: Client, request: OperationRequest) -> Row:
         for part in plan.progress.parts
     ]
     return {"Parts": parts, "UndoTime": plan.progress.undo_ns}
+
+
+def _check_previous(client: Client, name: str, previous_compose: str | None) -> None:
+    if previous_compose is None:
+        if read_stack(client, client.settings.namespace, name).jobs:
+            raise ChangedError(f'The application "{name}" already exists.')
+    elif running_compose_file(client, name) != previous_compose:
+        raise ChangedError(f'Someone has deployed another Compose file as "{name}".')
 
 
 def _apply(

@@ -350,6 +350,9 @@ def test_the_web_ui_deploys_only_the_plan_that_was_confirmed(app):
         return app.api.put(path, form | {"DryRun": True}, query)["Seals"]
 
     assert app.api.put(path, form | {"Seals": seals()}, query)["Changed"]
+    with pytest.raises(ApiError, match="already exists"):
+        seals()
+    form["PreviousCompose"] = form["Compose"]
     confirmed = seals()
     app.api.delete(f"/v1/job/{app.name}-a")
     with pytest.raises(ApiError, match="has changed since this plan"):

@@ -759,6 +759,8 @@ WEB_ROWS = [
     Row("GET", "/ui/api/database/db", "namespace:read-job&variables:read", 404),
     Row("GET", "/ui/api/database-history/{job}", "namespace:read-job"),
     Row("GET", "/ui/api/variable-users/app", "namespace:read-job&namespace:list-jobs"),
+    Row("GET", "/ui/api/silence-warning/servers", "namespace:read-job"),
+    Row("GET", "/ui/api/drain-volumes/{node}", "namespace:read-job"),
     Row("PUT", "/ui/api/role-policy/viewer", "management"),
 ]
 """The web UI's private operations, which are not part of the API."""
