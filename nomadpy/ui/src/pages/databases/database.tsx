@@ -11,6 +11,7 @@ import { type Column, Table } from "../../components/table.tsx";
 import { WithCode } from "../../components/with-code.tsx";
 import { DATABASE_KEY } from "../../filter.ts";
 import { bytes, sentence } from "../../format.ts";
+import { withLocalTimes } from "../../local-time.ts";
 import { splitNamespace } from "../../match.ts";
 import { allocationLink, BASE, jobLink, type PageProps } from "../../router.ts";
 import { namespaceOr } from "../../session.ts";
@@ -103,7 +104,8 @@ export default function DatabasePage({ params }: PageProps) {
       <Loaded live={live}>
         {(database) => (
           <div class="roomy">
-            {[sentence(health.reason), ...database.Problems].filter(Boolean).map((problem) => (
+            {/* A member's problem is often also the reason for the database's health. */}
+            {[sentence(health.reason), ...database.Problems.filter((problem) => !health.reason || !problem.endsWith(health.reason))].filter(Boolean).map((problem) => (
               <p key={problem} class="notice">
                 <Mark tone="warning" />
                 <span><WithCode text={problem} /></span>
@@ -126,7 +128,7 @@ export default function DatabasePage({ params }: PageProps) {
                   ["Replication", database.Replication],
                   ["Backups", database.Backups],
                   ["Last backup", <Time ns={database.LastBackupTime} />],
-                  ["Restorable", database.Restorable.map((period) => `${period.Start} to ${period.Open ? "now" : period.End}`).join(", ") || "–"],
+                  ["Restorable", database.Restorable.map((period) => withLocalTimes(`${period.Start} to ${period.Open ? "now" : period.End}`)).join(", ") || "–"],
                 ]}
               />
             </Box>
