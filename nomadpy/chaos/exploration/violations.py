@@ -100,9 +100,10 @@ class Violations[Owner: Hashable]:
                 fragments = filter(None, map(str.strip, _SEPARATOR.split(line)))
                 lines.update(dict.fromkeys(fragments, line.strip()[:_MAX_TEXT]))
         # An output without IDs may be an error of the check itself, after which the same IDs return.
-        if excerpts or not output:
+        is_current = bool(excerpts) or not output
+        if is_current:
             self._blame(excerpts, current, by_id, canaries)
-        self._named = {}
+            self._named = {}
         for request_id, texts in excerpts.items():
             self._named.setdefault(self._blamed[request_id], []).extend(texts)
         departures = self.trends.update({shape_of(line): line for line in lines.values()})
@@ -126,7 +127,8 @@ class Violations[Owner: Hashable]:
         self._owners = owners
         self._lines = lines
         self.names_ids = self.names_ids or bool(self._named)
-        self.lists_kinds = self.lists_kinds or len(set(self._first_owners().values())) > 1
+        if is_current or not self._named:
+            self.lists_kinds = self.lists_kinds or len(set(self._first_owners().values())) > 1
         return changed
 
     def diagnoses(self, owner: Owner) -> list[str]:

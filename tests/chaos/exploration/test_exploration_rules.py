@@ -229,6 +229,7 @@ def blamed(outputs, noise=()):
         (['{"bad": [7]}', '{"bad": [7]}', '{"bad": [7, 9]}'], [1, 3]),
         (["row 7 is bad", "row 7 is bad\nrow 8 is bad", "row 7 is bad"], [1]),
         (["failed", "failed"], [1]),
+        (["order 1001 is bad", "order 1001 is bad", "the audit timed out"], [1, 3]),
     ],
 )
 def test_a_violation_is_blamed_on_the_attempt_that_caused_it_while_it_lasts(outputs, expected):
