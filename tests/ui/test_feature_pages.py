@@ -455,12 +455,16 @@ def test_a_volume_is_backed_up_restored_and_recovered(stage, page, cluster):
     assert Path(stage.api.get(path)["HostPath"], "file").read_text() == "saved"
 
     cluster.clients[1].start()
-    wait(lambda: stage.api.get("/v1/volumes/copies"))
+    # The restore set one copy aside, and the returning node sets aside another.
+    wait(lambda: len(stage.api.get("/v1/volumes/copies")) == 2)
     page.goto(stage.at("/storage/volumes"))
     see(page, "Set-aside copies")
     check_appearance(page, "volumes")
-    click(page, "Delete the copy of data")
-    confirm(page, "Delete")
+    buttons = page.get_by_role("button", name="Delete the copy of data")
+    for remaining in (2, 1):
+        expect(buttons).to_have_count(remaining)
+        buttons.first.click()
+        confirm(page, "Delete")
     wait(lambda: not stage.api.get("/v1/volumes/copies"))
 
 
