@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web
 
-from nomadpy.api import ui, web_permissions
+from nomadpy.api import ui
 from nomadpy.api.audit import AuditLog
 from nomadpy.api.context import AnyRoute, Api, ApiConfig
 from nomadpy.api.cross_site import (
@@ -66,6 +66,7 @@ from nomadpy.api.routes import (
     variables,
     volumes,
     web_certificates,
+    web_permissions,
 )
 from nomadpy.api.routing import ANY_PATH
 from nomadpy.api.web_operations import WebOperations

@@ -153,13 +153,13 @@ def _role_policy(client: Client, request: OperationRequest) -> Row:
 
 
 def _silence_warning(client: Client, request: OperationRequest) -> Row:
-    from nomadpy.api_client.silences import unmatched_warning
+    from nomadpy.api_client.routes.silences import unmatched_warning
 
     return {"Warning": unmatched_warning(client, client.settings.namespace, request.subject)}
 
 
 def _drain_volumes(client: Client, request: OperationRequest) -> Row:
-    from nomadpy.api_client.drain_volumes import volume_warnings
+    from nomadpy.api_client.routes.drain_volumes import volume_warnings
 
     return {"Volumes": volume_warnings(client, escaped(request.subject))}
 

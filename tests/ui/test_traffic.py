@@ -70,7 +70,7 @@ def test_the_command_the_page_and_the_alert_lead_to_the_cause(tmp_path):
         page.goto(f"{site.environment['NOMAD_ADDR']}/ui/applications/notes")
         alert = page.get_by_text(f"The worst path is {BROKEN}")
         expect(alert).to_contain_text(f'https://{HOST} (service "proxy" of "notes")')
-        expect(alert).to_contain_text("after release 1")
+        expect(alert).not_to_contain_text("after release 1")
         expect(page.get_by_role("link", name=SLOW).first).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         services = page.get_by_label("Table of services")

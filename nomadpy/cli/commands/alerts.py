@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import quote
 
 from nomadpy.api_client.errors import ApiError, CliError, UsageError
-from nomadpy.api_client.silences import unmatched_warning
+from nomadpy.api_client.routes.silences import unmatched_warning
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.connection import settings_from
 from nomadpy.cli.core.flags import Flag, text

@@ -1,4 +1,4 @@
-/** What the token may do. nomadpy/api/web_permissions.py decides, and pages offer only those actions. */
+/** What the token may do. nomadpy/api/routes/web_permissions.py decides, and pages offer only those actions. */
 import { withQuery } from "./api/client.ts";
 import { useLive } from "./api/live.ts";
 import { EVERY, namespaceOr, type Permissions, session } from "./session.ts";

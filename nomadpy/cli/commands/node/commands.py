@@ -11,8 +11,8 @@ from nomadpy.cli.core.flags import Flag, many, text
 from nomadpy.cli.core.id_lookup import find_node
 from nomadpy.cli.core.output import agreed, say, short, warn
 from nomadpy.hcl.durations import duration_or_none
-lazy from nomadpy.api_client.drain_volumes import volume_warnings
 lazy from nomadpy.api_client.monitoring.volume_operations import move_volumes
+lazy from nomadpy.api_client.routes.drain_volumes import volume_warnings
 
 _HOUR_NS = 3_600_000_000_000
 _SELF = Flag("self", "Use the node of the agent at -address.")
