@@ -10,7 +10,7 @@ base=$cache/base
 RELEASED=8cf0ff64
 PACKAGES="systemd systemd-sysv udev dbus libpam-systemd linux-image-cloud-amd64 initramfs-tools zstd kmod e2fsprogs procps
     docker.io docker-cli apparmor runc busybox-static containernetworking-plugins iptables nftables iproute2
-    python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs restic"
+    python3-venv ca-certificates curl openssh-server wireguard-tools xfsprogs restic systemd-timesyncd"
 
 # Runs a command in a chroot. The private mount namespace leaves no mounts behind.
 inside() {
