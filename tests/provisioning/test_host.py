@@ -243,6 +243,7 @@ def test_package_lists_are_fetched_again_after_an_interrupted_update(root, tmp_p
         ({"systemd-detect-virt": 1}, ["systemd-timesyncd"]),
         ({"systemd-detect-virt": 1, "chronyd": 0}, []),
         ({"systemd-detect-virt": 0}, []),
+        ({}, []),
     ],
 )
 def test_only_a_host_with_its_own_clock_and_no_time_service_gets_one(

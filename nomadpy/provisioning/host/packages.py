@@ -93,8 +93,10 @@ def missing_for_client() -> list[str]:
 
 def missing_for_clock() -> list[str]:
     """Return the package of a time service, if the host has none. A container uses its host's clock."""
-    is_container = attempt("systemd-detect-virt", "--container").returncode == 0
-    return [] if is_container or any(map(is_installed, _TIME_SERVICES)) else ["systemd-timesyncd"]
+    # The program is missing without systemd, and exits with 1 outside a container.
+    has_own_clock = attempt("systemd-detect-virt", "--container").returncode == 1
+    is_missing = has_own_clock and not any(map(is_installed, _TIME_SERVICES))
+    return ["systemd-timesyncd"] if is_missing else []
 
 
 def plan(names: list[str], *, supported: bool) -> str:
