@@ -228,7 +228,9 @@ def add_silence(call: Call) -> int:
         f"Silence {silence['ID']} covers {silence['Subject']} in {_scope_name(silence['Namespace'])} until {stamp(silence['EndTime'])}"
     )
     namespace = _scope(call)["namespace"]
-    if warning := unmatched_warning(call.client, namespace, silence["Subject"], silence["Kind"]):
+    if warning := unmatched_warning(
+        call.client, namespace, silence["Subject"], options.text("kind")
+    ):
         warn(f"Warning: {warning}")
     return 0
 
