@@ -1,4 +1,4 @@
-"""Run requests concurrently: one during another's delayed call, a crowd during a cache miss, or copies of the same one."""
+"""Run requests concurrently: one during another's delayed call, a burst during a cache miss, or copies of the same one."""
 
 import asyncio
 import itertools
@@ -16,7 +16,7 @@ from nomadpy.chaos.exploration.calls import OVERLAPPING, markers_of
 from nomadpy.chaos.exploration.execution.sender import QUIET_S, Sender, gap_s
 from nomadpy.chaos.exploration.trials import STAMPEDE
 
-CROWD = 12
+BURST_REQUESTS = 12
 """The requests that follow the first one in a stampede."""
 COPIES = 4
 _ROUNDS = 3
@@ -35,7 +35,7 @@ async def run_delayed(
     assert trial.step is not None
     relays = sender.relays
     first_id = next(sender.ids)
-    count = CROWD if trial.failure == STAMPEDE else 1
+    count = BURST_REQUESTS if trial.failure == STAMPEDE else 1
     rival_ids = [first_id] if trial.resends else list(itertools.islice(sender.ids, count))
     watched = [markers_of(number) for number in dict.fromkeys([first_id, *rival_ids])]
     rule = sender.rule(recording, trial.failure, trial.step)

@@ -249,11 +249,13 @@ class Runner:
         self, recording: Recording, attempt: Attempt, ids: Sequence[int], each_s: float
     ) -> None:
         """Requests overlap only if the application's backoff, which made one take `each_s`, would make them too slow."""
-        pending, wait_s = list(ids), self._sender.wait_s(recording) + _RETRIES_S
+        pending = list(ids)
+        wait_s = self._sender.wait_s(recording) + _RETRIES_S
         while pending:
             started_s = _CLOCK.monotonic()
             concurrency = math.ceil(each_s * len(ids) / _REPEATS_S)
-            batch, pending = pending[:concurrency], pending[concurrency:]
+            batch = pending[:concurrency]
+            pending = pending[concurrency:]
             sends = (
                 self._sender.send(recording.request, attempt, number, wait_s) for number in batch
             )

@@ -5,7 +5,7 @@ import { WithCode } from "./with-code.tsx";
 interface News {
   id: number;
   text: string;
-  /** Only good news disappears by itself. */
+  /** Only good news disappears automatically. */
   kind: "good" | "note" | "bad";
 }
 

@@ -199,7 +199,7 @@ export function FormView<Values, Loaded>({ control, ...props }: ViewProps<Values
   );
 }
 
-/** A form on a page. For one in a dialog, see `Action`. */
+/** A form on a page. For a form in a dialog, see `Action`. */
 export function Form<Values = object, Loaded = undefined>(props: ViewProps<Values, Loaded>) {
   return <FormView {...props} control={useForm(props)} />;
 }

@@ -65,7 +65,8 @@ class FlakyPaths:
 def _assess(path: str, rows: list[tuple[float, Tally]], max_ratio: float) -> FlakyPath | None:
     """The errors of the visitor who has the most do not count, unless all requests come from one address, as behind a CDN."""
     failed = [(time_s, tally) for time_s, tally in rows if tally.status >= 500]
-    first_s, last_s = failed[0][0], failed[-1][0]
+    first_s = failed[0][0]
+    last_s = failed[-1][0]
     by_visitor: Counter[str] = Counter()
     for _, tally in failed:
         by_visitor.update(tally.errors)

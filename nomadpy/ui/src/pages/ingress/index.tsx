@@ -65,7 +65,7 @@ export default function Ingress() {
   );
 }
 
-/** These are the figures of the application's page, which leave out the cluster's own checks. */
+/** These are the numbers from the application's page, which leave out the cluster's own checks. */
 function ServiceTraffic({ route }: { route: Route }) {
   const { data, error } = usePolled<Traffic>(withQuery("/v1/ingress/traffic", { namespace: route.Namespace, service: route.Service, since: "1h" }), TRAFFIC_MS);
   if (error) return <span class="quiet wrap">unavailable: {error.message}</span>;
