@@ -1,7 +1,5 @@
 """Constraints and affinities that place a job with, or away from, other jobs in its namespace."""
 
-from collections.abc import Iterator
-
 from nomadpy.models.jobs.constraint import Affinity, Constraint
 from nomadpy.models.jobs.job import Job, TaskGroup
 
@@ -26,10 +24,10 @@ def name_in_rules(job: Job) -> str:
     return job.parent_id or job.id
 
 
-def neighbor_constraints(job: Job, group: TaskGroup) -> Iterator[Constraint]:
-    """Yield the constraints on other jobs that apply to a group."""
-    for constraints in (job.constraints, group.constraints):
-        yield from (rule for rule in constraints or () if rule.operand in OPERATORS)
+def neighbor_constraints(job: Job, group: TaskGroup) -> list[Constraint]:
+    """Return the constraints on other jobs that apply to a group."""
+    rules = (*(job.constraints or ()), *(group.constraints or ()))
+    return [rule for rule in rules if rule.operand in OPERATORS]
 
 
 def constrained_jobs(job: Job) -> frozenset[tuple[str, str]]:

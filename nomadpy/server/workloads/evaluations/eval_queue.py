@@ -39,7 +39,7 @@ from nomadpy.server.workloads.evaluations.job_waits import JobWaits
 from nomadpy.server.workloads.evaluations.quota_waits import QuotaWaits
 from nomadpy.state.engine.changes import Change, ChangeSet
 from nomadpy.state.engine.snapshot import Snapshot
-from nomadpy.state.schema import EVALS, SCHEDULING_INPUTS
+from nomadpy.state.schema import EVALS, JOBS, SCHEDULING_INPUTS
 from nomadpy.state.tables import restore_mode
 
 log = logs.get(__name__)
@@ -113,15 +113,17 @@ class EvalQueue(Duty):
             self._shares.note(changes)
         for change in changes.changes:
             self._row_changed(change, changes.index)
-        for evaluation in self._quota_waits.changed(self._core.snapshot(), changes):
+        snapshot = self._core.snapshot()
+        if _changes_neighbors(snapshot, changes):
+            # A rule can span nodes of any class, such as a whole datacenter.
+            self._wake_all(changes.index)
+        for evaluation in self._quota_waits.changed(snapshot, changes):
             self._enqueue(evaluation)
-        for evaluation in self.job_waits.changed(self._core.snapshot(), changes):
+        for evaluation in self.job_waits.changed(snapshot, changes):
             self._enqueue(evaluation)
 
     def _row_changed(self, change: Change, index: int) -> None:
         before, after = change.before, change.after
-        if change.table == "jobs" and _may_lift_neighbor_rules(before, after):
-            self._wake_all(index)
         if change.table == "evals":
             if isinstance(after, Evaluation):
                 self._route_evaluation(after)
@@ -214,13 +216,6 @@ class EvalQueue(Duty):
         )
         if freed and before is not None:
             self.room_on(before.node_id, index)
-        if after is not None and after.job is not None:
-            has_come_or_gone = before is None or terminal(before) != terminal(after)
-            if has_come_or_gone and self._core.snapshot().jobs_constraining(
-                after.namespace, name_in_rules(after.job)
-            ):
-                # A rule can span nodes of any class, such as a whole datacenter.
-                self._wake_all(index)
 
     def room_on(self, node_id: str, index: int) -> None:
         """Wake the evaluations that may use what the entry at `index` has freed on a node."""
@@ -323,6 +318,22 @@ class EvalQueue(Duty):
                 for evaluation in self._core.snapshot().live(EVALS):
                     if evaluation.status == "pending" and not self.broker.knows(evaluation.id):
                         self._enqueue(evaluation)
+
+
+def _changes_neighbors(snapshot: Snapshot, changes: ChangeSet) -> bool:
+    """Whether the changes may satisfy a `with_job` or `without_job` constraint."""
+    has_rules = any(snapshot.rows(JOBS).index_keys("constrains"))
+    for change in changes.changes:
+        before, after = change.before, change.after
+        if change.table == "jobs" and _may_lift_neighbor_rules(before, after):
+            return True
+        if has_rules and change.table == "allocs" and after and after.job:
+            has_come_or_gone = before is None or terminal(before) != terminal(after)
+            if has_come_or_gone and snapshot.jobs_constraining(
+                after.namespace, name_in_rules(after.job)
+            ):
+                return True
+    return False
 
 
 def _may_lift_neighbor_rules(before: Job | None, after: Job | None) -> bool:
