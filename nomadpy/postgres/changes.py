@@ -23,7 +23,7 @@ _LOCATION = re.compile(r"s3://[a-z0-9][a-z0-9.-]{2,62}(/\w[\w.-]*)*|volume:\w[\w
 
 
 class Changes(msgspec.Struct, frozen=True, kw_only=True):
-    """The flags of `postgres create` and `update`. None keeps a setting. attach_builds: see `ImageBuilder`."""
+    """The flags of `postgres create` and `update`. None keeps a setting."""
 
     members: int | None = None
     cpu: int | None = None
@@ -36,7 +36,6 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True):
     package: list[str] = []
     image: str = ""
     rebuild: bool = False
-    attach_builds: bool = False
 
     @property
     def builds_image(self) -> bool:
@@ -163,7 +162,7 @@ def renew_for_restore(client: Client, database: Database, changes: Changes) -> N
 
 def provide_image(client: Client, database: Database, changes: Changes) -> None:
     """Build and upload the image if the changes ask for that, or if the cluster does not have it."""
-    images = ImageBuilder(client, database.namespace, attached=changes.attach_builds)
+    images = ImageBuilder(client, database.namespace)
     tag = changes.image or f"nomadpy-postgres:{database.name}"
 
     def provide(*build: str) -> str:

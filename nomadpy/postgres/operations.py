@@ -98,7 +98,7 @@ def update(client: Client, previous: Database, changes: Changes) -> Database:
 
 def _renew_if_outdated(client: Client, database: Database, changes: Changes) -> None:
     """A change that needs neither a restart nor Docker must not start to."""
-    is_bare = changes == Changes(attach_builds=changes.attach_builds)
+    is_bare = changes == Changes()
     may_restart = is_bare or changes.cpu or changes.memory
     if may_restart and any(member.is_outdated for member in members.read(client, database.name)):
         try:

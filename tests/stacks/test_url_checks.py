@@ -102,6 +102,7 @@ def test_a_problem_is_reported_with_its_cause(check, site, reachable, note):
     assert result.reachable is reachable
     assert note in " ".join(result.notes)
     assert bool(url_checks.server_errors([result])) == ("status" in site)
+    assert result.lacks_only_dns == (site == {"dns": []})
 
 
 @pytest.mark.parametrize(("statuses", "fails"), [([500], True), ([502, 503, 200], False)])

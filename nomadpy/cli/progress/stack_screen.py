@@ -140,7 +140,10 @@ class StackScreen(StackListener):
         width = max(len(self.name(check.job)) for check in checks)
         for check in checks:
             label = {True: "", False: " (not reachable yet)", None: " (not verified)"}
-            text = f"{self.name(check.job).ljust(width)} {check.url}{label[check.reachable]}"
+            state = (
+                " (served, but no DNS record)" if check.lacks_only_dns else label[check.reachable]
+            )
+            text = f"{self.name(check.job).ljust(width)} {check.url}{state}"
             self.board.print(text, "good" if check.reachable and not check.notes else "warning")
             for note in check.notes:
                 say(wrapped(one_line(f"    {note}")))

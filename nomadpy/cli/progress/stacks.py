@@ -207,6 +207,8 @@ def _show_urls(call: Call, urls: list[tuple[str, str]], checks: list[UrlCheck]) 
     say(table("Job|URL", urls))
     for check in (check for check in checks if check.notes):
         verdict = "is not reachable yet" if check.reachable is False else "may not work"
+        if check.lacks_only_dns:
+            verdict = "is being served, but has no DNS record"
         warn(each_line([f"Warning: {check.url} {verdict}.", *(f"  {n}" for n in check.notes)]))
 
 

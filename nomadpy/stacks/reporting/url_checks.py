@@ -55,6 +55,8 @@ class UrlCheck(NamedTuple):
     reachable: bool | None = None
     notes: Sequence[str] = ()
     is_server_error: bool = False
+    lacks_only_dns: bool = False
+    """Whether the cluster serves the URL, but its name does not resolve."""
 
 
 class Entrances(NamedTuple):
@@ -151,8 +153,10 @@ def check_route(
     if parts.scheme == "https":
         notes += _certificate_notes(client, namespace, certificate, probe)
     notes += _dns_notes(host, resolved, entrances, addresses[0])
-    if probe.error or is_blocked or resolved == []:
+    if probe.error or is_blocked:
         return UrlCheck(job, url, False, notes, probe.is_server_error)
+    if resolved == []:
+        return UrlCheck(job, url, False, notes, lacks_only_dns=True)
     return UrlCheck(job, url, True if own else None, notes)
 
 

@@ -181,7 +181,7 @@ def job_(call: Call) -> int:
 
 def _changes(options: Options) -> Changes:
     given = {name.replace("-", "_"): value for name, value in options.given.items()}
-    return msgspec.convert(given | {"attach_builds": True}, Changes)
+    return msgspec.convert(given, Changes)
 
 
 def _start(call: Call, plan: lifecycle.StartPlan) -> int:
