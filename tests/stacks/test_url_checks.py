@@ -81,7 +81,7 @@ def check(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("status", [200, 302, 401, 404, 501])
 def test_a_site_that_responds_has_no_notes(check, status):
-    assert check(status)[2:] == (True, [], False)
+    assert check(status)[2:] == (True, [], False, False)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_a_published_port_fails_only_if_its_server_errors_last(monkeypatch, stat
 
 
 def test_a_record_with_a_nodes_own_ipv6_address_is_accepted(check):
-    assert check(dns=[OWN_IPV6, HERE])[2:] == (True, [], False)
+    assert check(dns=[OWN_IPV6, HERE])[2:] == (True, [], False, False)
 
 
 def test_the_nodes_ipv6_addresses_come_from_their_interfaces(monkeypatch):
