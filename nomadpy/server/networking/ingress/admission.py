@@ -162,7 +162,7 @@ def _outside_tunnel(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
 
 
 def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
-    """Return the named middleware and the variables that a job's routes lack, and the passwords that they expose."""
+    """Return the named middleware and the variables that a job's routes lack, and their weak password hashes."""
     warnings = []
     for _, route in job_routes(job, dialects):
         for block in route.middleware:
@@ -176,7 +176,7 @@ def middleware_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list
             users = (block.basic_auth.users or []) if block.basic_auth else []
             if any(not user.partition(":")[2].startswith("$2") for user in users):
                 warnings.append(
-                    f'anyone who can read the job sees the MD5 or SHA-1 password hashes of service "{route.service}", '
+                    f'the job stores the MD5 or SHA-1 password hashes of service "{route.service}", '
                     "which are easy to crack; create them with `htpasswd -nB`, or store them in a variable"
                 )
     return list(dict.fromkeys(warnings))
