@@ -1,10 +1,10 @@
-"""Write docs/openapi.json, and the table of routes in docs/reference/api.md: `./run apidocs`."""
+"""Write docs/openapi.json, and the table of our own routes in docs/reference/api.md: `./run apidocs`."""
 
 import json
 from pathlib import Path
 
 from tests.support.wire.openapi import needs_of, openapi
-from tests.support.wire.route_table import MISSING, read_routes
+from tests.support.wire.route_table import read_routes
 
 ROOT = Path(__file__).parent.parent.parent
 OPENAPI = ROOT / "docs" / "openapi.json"
@@ -39,7 +39,7 @@ def page_text(before: str) -> str:
     rows = [
         f"| {', '.join(facts.methods)} | `{facts.path}` | {needs_of(facts.methods[0], facts.path)} | {facts.what} |\n"
         for facts in read_routes()
-        if facts.path not in MISSING
+        if facts.edition == "own"
     ]
     return head + begin + "".join(rows)
 
