@@ -23,6 +23,21 @@ class JobRegisterResponse(Wire, frozen=True, kw_only=True):
     next_token: str = ""
 
 
+class JobsOverview(Wire, frozen=True, kw_only=True):
+    """A summary of all jobs except periodic and dispatched runs. Its size does not depend on their number.
+
+    `running` and `desired` count allocations. `unhealthy` lists a limited number of jobs, worst first, and `recent` those that
+    were submitted or stopped last, newest first. Their rows have no job summary.
+    """
+
+    job_count: int = 0
+    unhealthy_count: int = 0
+    running: int = 0
+    desired: int = 0
+    unhealthy: tuple[JobListStub, ...] = ()
+    recent: tuple[JobListStub, ...] = ()
+
+
 class JobDeregisterResponse(Wire, frozen=True, kw_only=True):
     eval_id: str = ""
     eval_create_index: int = 0

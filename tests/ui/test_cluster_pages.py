@@ -322,6 +322,21 @@ def test_a_revert_and_a_rollback_name_the_volume_before_they_detach_it(stage, pa
     stage.api.send("DELETE", "/v1/job/ledger?purge=true")
 
 
+def test_the_overview_counts_jobs_without_listing_them(stage, page):
+    stub = stage.api.get("/v1/jobs")[0]
+    blocked = stub | {"Health": {"State": "blocked", "Running": 0, "Desired": 1, "Reason": ""}}
+    totals = {"JobCount": 5000, "UnhealthyCount": 300, "Running": 9000, "Desired": 9300}
+    body = totals | {"Unhealthy": [blocked], "Recent": []}
+    page.route(re.compile("/v1/jobs/overview"), lambda route: route.fulfill(json=body))
+    urls = []
+    page.on("request", lambda request: urls.append(request.url))
+    page.goto(stage.at("/"))
+    expect(page.locator(".tile", has_text="Jobs")).to_contain_text(re.compile("5,000.*300"))
+    expect(page.locator(".tile", has_text="Allocations")).to_contain_text("of 9,300 desired")
+    expect(page.get_by_role("link", name="Show all 300 unhealthy jobs")).to_be_visible()
+    assert not [url for url in urls if re.search(r"/v1/jobs(\?|$)", url)]
+
+
 def test_a_lost_host_is_one_row_and_stays_in_the_counts(stage, page):
     """The responses are those after autopilot's cleanup. tests/drill/test_ui_outages.py loses a real host."""
     peer = stage.api.get("/v1/operator/autopilot/health")["Servers"][0]
@@ -335,7 +350,8 @@ def test_a_lost_host_is_one_row_and_stays_in_the_counts(stage, page):
             "MissingServers": [{"ID": "2", "Name": "h2", "Address": ""}],
         },
         "nodes": [node, node | {"ID": "2", "Name": "h2", "Status": "down"}],
-        "jobs": [stub | {"Name": "ledger", "Health": health}],
+        "jobs/overview": stage.api.get("/v1/jobs/overview")
+        | {"UnhealthyCount": 1, "Unhealthy": [stub | {"Name": "ledger", "Health": health}]},
         "alerts": [alert | {"ID": kind, "Kind": kind} for kind in ("node-lost", "server-lost")],
     }
     for path, body in responses.items():

@@ -33,7 +33,7 @@ from nomadpy.api.routes.job_parsing import parse
 from nomadpy.api.routes.run_files import submit
 from nomadpy.api.routes.runs import cancel_all, delete_all, list_runs
 from nomadpy.api.routing import raw_tail
-from nomadpy.api.rpc_handlers import read
+from nomadpy.api.rpc_handlers import read, reader
 from nomadpy.models import calls
 from nomadpy.models.envelope import ALL_NAMESPACES, Answer, WriteOptions
 from nomadpy.rpc.method import Method
@@ -386,6 +386,7 @@ ROUTES = [
     Route("GET POST", "/v1/jobs/statuses", list_statuses),
     Route("PUT POST", "/v1/jobs/parse", parse),
     Route("GET", "/v1/jobs/graph", graph),
+    Route("GET", "/v1/jobs/overview", reader(jobs.OVERVIEW)),
     Route("PUT POST", "/v1/validate/job", validate),
     StreamRoute("GET", "/v1/job/{id}/action", action),
     Route("*", "/v1/job/{rest:.+}", _job, fast_writes=True),

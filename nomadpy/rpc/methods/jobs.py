@@ -15,6 +15,7 @@ from nomadpy.rpc.method import Method, read, write
 LIST = read("Job.List", "namespace:list-jobs", authorize=in_listed_namespaces)
 GET = read("Job.Get", "namespace:read-job", authorize=of_named_job)
 STATUSES = read("Job.Statuses", "namespace:read-job", authorize=in_listed_namespaces)
+OVERVIEW = read("Job.Overview", "namespace:list-jobs", authorize=in_listed_namespaces)
 HEALTH = read("Job.Health", "namespace:read-job", authorize=of_named_job)
 SUMMARY = read("Job.Summary", "namespace:read-job", authorize=of_named_job)
 ALLOCATIONS = read("Job.Allocations", "namespace:read-job", authorize=of_named_job)

@@ -59,6 +59,7 @@ ROWS = [
     # -- jobs
     Row("GET", "/v1/jobs", "namespace:list-jobs"),
     Row("PUT POST", "/v1/jobs", f"{_SUBMIT}|namespace:register-job", 500, body={"Job": _JOB}),
+    Row("GET", "/v1/jobs/overview", "namespace:list-jobs"),
     Row("GET POST", "/v1/jobs/statuses", "namespace:read-job"),
     Row("PUT POST", "/v1/jobs/parse", f"namespace:parse-job|{_SUBMIT}", 400, body={"JobHCL": "x"}),
     Row("PUT POST", "/v1/validate/job", "namespace:read-job", body={"Job": _JOB}),

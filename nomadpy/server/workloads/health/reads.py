@@ -1,4 +1,4 @@
-"""Answer reads that include job health: Job.Health, and the job lists."""
+"""Answer reads that include job health: Job.Health, Job.Overview, and the job lists."""
 
 import functools
 from collections.abc import Callable, Hashable
@@ -7,6 +7,7 @@ import msgspec
 
 from nomadpy.models.calls import Read
 from nomadpy.models.envelope import Answer
+from nomadpy.models.frameworks.framework import launched_by
 from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import Job, JobListStub, JobSummary
 from nomadpy.rpc.dispatch import CallContext
@@ -14,10 +15,13 @@ from nomadpy.rpc.method import Method
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.job_secrets import SecretsView
-from nomadpy.server.kernel.reads.listing import Listing
+from nomadpy.server.kernel.reads.listing import ALL_ROWS, Listing
 from nomadpy.server.kernel.reads.query import Found
+from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.stubs import job_stub
+from nomadpy.server.kernel.reads.visibility import visible_to
 from nomadpy.server.workloads.health.assess import record_of
+from nomadpy.server.workloads.health.overview import overview_of
 from nomadpy.server.workloads.health.recorder import health_cache
 from nomadpy.state import schema
 from nomadpy.state.engine.ordered import Span
@@ -34,6 +38,7 @@ class HealthReads:
     def __init__(self, services: Services) -> None:
         self._services = services
         services.router.register(jobs.HEALTH, self.get)
+        services.router.register(jobs.OVERVIEW, self.overview)
 
     async def get(self, _: CallContext, request: Read) -> Answer:
         """Return one job's health."""
@@ -49,6 +54,40 @@ class HealthReads:
             return Found(index=index, value=health_cache(self._services).of(snapshot, job))
 
         return await self._services.queries.answer(request.options, watched, read)
+
+    async def overview(self, context: CallContext, request: Read) -> Answer:
+        """Return the totals of the visible jobs, with the unhealthy and the newest ones."""
+        visible = visible_to(context, request.options)
+        health = health_cache(self._services)
+        rights = context.principal.rights
+        view = SecretsView(rights)
+
+        def read(snapshot: Snapshot) -> Listing[Job]:
+            return Listing(
+                visible.select(snapshot.jobs).where(_is_top_level),
+                ALL_ROWS,
+                token=lambda job: job.id,
+                row=lambda job: (job, health.of(snapshot, job)),
+            )
+
+        def stub(job: Job, job_health: JobHealth) -> JobListStub:
+            cause = rights.allows("namespace:read-job", job.namespace)
+            return view.show(_stub(job, None, job_health, meta=False, cause=cause))
+
+        return await self._services.queries.page(
+            context,
+            jobs.OVERVIEW,
+            request,
+            (schema.JOBS.name, schema.JOB_HEALTH.name),
+            read,
+            body_of=lambda listing, _: encode(overview_of(listing.rows, stub)),
+            version=health.version,
+        )
+
+
+def _is_top_level(job: Job) -> bool:
+    """Whether the job is no run of another job. The parent of a framework's task is not a job."""
+    return not job.parent_id or bool(launched_by(job))
 
 
 async def job_list(

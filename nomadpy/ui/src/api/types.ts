@@ -30,6 +30,16 @@ export interface JobStub {
   Health?: JobHealth | null;
 }
 
+/** Totals of the top-level jobs. Both lists have a limited length. */
+export interface JobsOverview {
+  JobCount: number;
+  UnhealthyCount: number;
+  Running: number;
+  Desired: number;
+  Unhealthy: JobStub[];
+  Recent: JobStub[];
+}
+
 export interface JobHealth {
   State: string;
   Running: number;

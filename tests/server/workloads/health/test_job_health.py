@@ -15,7 +15,7 @@ from nomadpy.models.calls import JobDeregister, JobDispatch
 from nomadpy.models.jobs.health import HealthChange
 from nomadpy.rpc.methods import jobs
 from nomadpy.server.workloads.garbage_collection.collector import Garbage
-from nomadpy.server.workloads.health import cache
+from nomadpy.server.workloads.health import cache, overview
 from nomadpy.state import schema
 from tests.support.server.server_world import SECOND, FakeNode, World, body, job, rolling, running
 
@@ -250,6 +250,30 @@ async def test_a_list_assesses_only_the_jobs_that_changed(monkeypatch: pytest.Mo
         assert rows[-1]["Health"]["State"] == "failing"
         assert assessed == {"web"}
         assert follower.server.queries.rows.encoded == encoded + 1
+
+
+async def test_the_overview_counts_every_job_and_lists_a_limited_number(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(overview, "MAX_UNHEALTHY", 2)
+    monkeypatch.setattr(overview, "MAX_RECENT", 3)
+    async with running() as world:
+        node = await started(world, job(count=2))
+        await node.report(*node.wanted(), status="pending", tasks=crashed(world, "pending"))
+        await world.register(batch("etl", ParameterizedJob={}))
+        for number in range(4):
+            await world.register(job(f"stuck-{number}", count=1) | {"Datacenters": ["nowhere"]})
+        await world.call(jobs.DISPATCH, JobDispatch(job_id="etl"))
+        await world.settled()
+        await world.health_recorded()
+        summary = await world.get(jobs.OVERVIEW)
+        assert (summary["JobCount"], summary["UnhealthyCount"], summary["Desired"]) == (6, 5, 6)
+        assert [row["ID"] for row in summary["Unhealthy"]] == ["web", "stuck-0"]
+        assert summary["Unhealthy"][0]["Health"]["Reason"] == EXITED
+        assert [row["ID"] for row in summary["Recent"]] == ["stuck-3", "stuck-2", "stuck-1"]
+        await world.call(jobs.DEREGISTER, JobDeregister(job_id="stuck-0"))
+        summary = await world.get(jobs.OVERVIEW)
+        assert (summary["UnhealthyCount"], summary["Recent"][0]["ID"]) == (4, "stuck-0")
 
 
 async def test_reads_of_a_large_job_use_the_leaders_record(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ import { withQuery } from "../../api/client.ts";
 import { outage } from "../../api/heartbeat.ts";
 import { type Live, useLive } from "../../api/live.ts";
 import { useServerReport } from "../../api/servers.ts";
-import type { AllocationStub, Deployment, JobStub } from "../../api/types.ts";
+import type { AllocationStub, Deployment, JobsOverview } from "../../api/types.ts";
 import { now } from "../../clock.ts";
 import { WithCode } from "../../components/with-code.tsx";
 import { Bar, Time } from "../../components/figures.tsx";
@@ -12,9 +12,8 @@ import { Box, Head, Tile } from "../../components/page.tsx";
 import { Empty, Loaded } from "../../components/states.tsx";
 import { Mark, Status } from "../../components/status.tsx";
 import { isActive, progressOf } from "../../deployment-state.ts";
-import { NO_RUNS, where } from "../../filter.ts";
+import { where } from "../../filter.ts";
 import { plural, sentence, withShortIds } from "../../format.ts";
-import { isUnhealthy, stateOf } from "../../health.ts";
 import { hasLeft, isLost } from "../../node-state.ts";
 import { allows } from "../../permissions.ts";
 import { allocationLink, BASE, jobLink, nodeLink } from "../../router.ts";
@@ -32,7 +31,7 @@ const MAX_CHANGES = 10;
 
 export default function Overview() {
   const namespace = session.namespace.value;
-  const jobs = useLive<JobStub[]>(withQuery("/v1/jobs", { namespace, filter: NO_RUNS }), ["Job", "JobHealth", "Allocation"]);
+  const jobs = useLive<JobsOverview>(withQuery("/v1/jobs/overview", { namespace }), ["Job", "JobHealth", "Allocation"]);
   const newest = { namespace, reverse: true, per_page: 100 };
   const deployments = useLive<Deployment[]>(withQuery("/v1/deployments", newest), ["Deployment"]);
   const failed = useLive<AllocationStub[]>(
@@ -45,7 +44,7 @@ export default function Overview() {
   const silences = useLive<{ Kind: string; Subject: string }[]>(withQuery("/v1/alerts/silences", { namespace }), ["Alert", "Node"]);
   const unchecked = Object.entries({ alerts, deployments, nodes, servers }).filter(([, live]) => live.error);
   const problems = incidents({
-    jobs: jobs.data,
+    jobs: jobs.data?.Unhealthy,
     deployments: deployments.data,
     nodes: nodes.data,
     servers: servers.error ? undefined : servers.data,
@@ -54,9 +53,10 @@ export default function Overview() {
   });
   // A denied source is only noted. One that fails may be hiding a problem.
   const isFailing = [jobs, alerts, nodes, servers].some((live) => live.error && live.error.status !== 403);
+  const isTruncated = jobs.data && jobs.data.UnhealthyCount > jobs.data.Unhealthy.length;
   const attention = (
     <Box title="Needs attention">
-      {problems.length ? <Incidents rows={problems} /> : !isFailing && !outage.value && <NoProblems jobs={jobs.data?.length ?? 0} />}
+      {problems.length ? <Incidents rows={problems} unhealthyJobs={isTruncated ? jobs.data?.UnhealthyCount : undefined} /> : !isFailing && !outage.value && <NoProblems jobs={jobs.data?.JobCount ?? 0} />}
       {!outage.value && unchecked.map(([name, live]) => (
         <p key={name} class="hint">
           Could not check {name}: {live.error?.message}
@@ -71,21 +71,21 @@ export default function Overview() {
       {!jobs.data && problems.length > 0 && attention}
       <Loaded live={jobs}>
         {(found) => {
-          const changes = lately(found, deployments.data ?? [], failed.data ?? [], now.value * 1e6);
+          const changes = lately(found.Recent, deployments.data ?? [], failed.data ?? [], now.value * 1e6).slice(0, MAX_CHANGES);
           return (
             <>
               {(problems.length > 0 || unchecked.length > 0 || !isFailing) && attention}
               <Totals jobs={found} nodes={nodes.data} servers={servers} />
               <div class="columns wide">
                 <div>
-                  {found.length > 0 && (
+                  {found.JobCount > 0 && (
                     <Box title="Active deployments">
                       <Loaded live={deployments}>{(all) => <Deployments deployments={all.filter(isActive)} />}</Loaded>
                     </Box>
                   )}
                   <CapacityBox />
                 </div>
-                {found.length > 0 && (
+                {found.JobCount > 0 && (
                   <Box title="Recent changes">
                     {changes.length ? <Entries entries={changes} limit={MAX_CHANGES} /> : <p class="quiet">Nothing changed in the last hour.</p>}
                   </Box>
@@ -115,15 +115,14 @@ function NoProblems({ jobs }: { jobs: number }) {
   );
 }
 
-function Totals({ jobs, nodes, servers }: { jobs: JobStub[]; nodes: NodeStub[] | undefined; servers: Live<ServerReport> }) {
-  const unhealthy = jobs.filter((job) => isUnhealthy(stateOf(job))).length;
-  const services = jobs.filter((job) => !job.Periodic && !job.ParameterizedJob);
-  const sum = (name: "Running" | "Desired") => services.reduce((sum, job) => sum + (job.Health?.[name] ?? 0), 0).toLocaleString("en");
+function Totals({ jobs, nodes, servers }: { jobs: JobsOverview; nodes: NodeStub[] | undefined; servers: Live<ServerReport> }) {
+  const unhealthy = jobs.UnhealthyCount;
+  const sum = (name: "Running" | "Desired") => jobs[name].toLocaleString("en");
   return (
     <div class="tiles">
-      {jobs.length > 0 && (
+      {jobs.JobCount > 0 && (
         <>
-          <Tile label="Jobs" icon={Boxes} value={jobs.length.toLocaleString("en")} href={`${BASE}/jobs${unhealthy ? "?health=unhealthy" : ""}`}>
+          <Tile label="Jobs" icon={Boxes} value={jobs.JobCount.toLocaleString("en")} href={`${BASE}/jobs${unhealthy ? "?health=unhealthy" : ""}`}>
             {unhealthy ? <span class="bad">{unhealthy} unhealthy</span> : "none unhealthy"}
           </Tile>
           <Tile label="Allocations" icon={Container} value={sum("Running")} href={`${BASE}/topology`}>
@@ -196,7 +195,8 @@ function Deployments({ deployments }: { deployments: Deployment[] }) {
   );
 }
 
-function Incidents({ rows }: { rows: Incident[] }) {
+/** `unhealthyJobs` is set if there are more of them than `rows` includes. */
+function Incidents({ rows, unhealthyJobs }: { rows: Incident[]; unhealthyJobs: number | undefined }) {
   return (
     <ul class="rows incidents" aria-label="Incidents">
       {rows.slice(0, MAX_INCIDENTS).map((incident) => (
@@ -212,7 +212,13 @@ function Incidents({ rows }: { rows: Incident[] }) {
           </p>
         </li>
       ))}
-      {rows.length > MAX_INCIDENTS && <li class="hint">and {rows.length - MAX_INCIDENTS} more</li>}
+      {unhealthyJobs ? (
+        <li>
+          <a href={`${BASE}/jobs?health=unhealthy`}>Show all {plural(unhealthyJobs, "unhealthy job")}</a>
+        </li>
+      ) : (
+        rows.length > MAX_INCIDENTS && <li class="hint">and {rows.length - MAX_INCIDENTS} more</li>
+      )}
     </ul>
   );
 }
