@@ -335,6 +335,15 @@ def test_a_build_keeps_its_fingerprint_until_its_committed_inputs_change(tmp_pat
     assert fingerprint() is None
     commit("web/new")
     assert fingerprint() not in (None, first)
+    (tmp_path / ".gitignore").write_text("dist\n")
+    (tmp_path / "web/dist").mkdir()
+    (tmp_path / "web/dist/app.js").touch()
+    assert fingerprint() is None
+    for rules, is_known in (("other", False), ("dist", True), ("dist\n!dist/app.js", False)):
+        (tmp_path / "web/.dockerignore").write_text(rules)
+        git("add", ".")
+        git("commit", "-m", "Change the rules")
+        assert (fingerprint() is not None) == is_known, rules
 
 
 def test_markdown_keeps_user_text_inside_its_code_block():

@@ -5,6 +5,8 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+lazy from docker.utils.build import exclude_paths
+
 from nomadpy.api_client.errors import CliError
 from nomadpy.importers.jobs.stack import Stack
 from nomadpy.importers.target import ImageSource
@@ -138,14 +140,38 @@ def _portable(flag: str) -> str:
 
 
 def _git_tree(directory: str) -> str:
-    """Return the hash of a directory's committed contents, or "" if it has other changes or is not in a repository."""
-    git = ["git", "--no-optional-locks", "-C", directory]
+    """Return the hash of a directory's committed contents, or "" if Docker would get anything else."""
+
+    def git(*arguments: str) -> str:
+        command = ["git", "--no-optional-locks", "-C", directory, *arguments]
+        done = programs.run(command, _GIT_TIMEOUT_S)
+        if done.returncode:
+            raise OSError(done.stderr)
+        return str(done.stdout)
+
     with contextlib.suppress(OSError, UnicodeError):
-        tree = programs.run([*git, "rev-parse", "-q", "--verify", "HEAD:./"], _GIT_TIMEOUT_S)
-        if tree.returncode == 0:
-            status = programs.run([*git, "status", "--porcelain", "-unormal", "."], _GIT_TIMEOUT_S)
-            return "" if status.returncode or status.stdout else str(tree.stdout).strip()
+        tree = git("rev-parse", "-q", "--verify", "HEAD:./").strip()
+        if git("status", "--porcelain", "-unormal", "."):
+            return ""
+        ignored = git(
+            "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"
+        )
+        paths = [Path(name) for name in ignored.split("\0") if name]
+        return "" if paths and _is_in_context(Path(directory), paths) else tree
     return ""
+
+
+def _is_in_context(directory: Path, paths: Iterable[Path]) -> bool:
+    """Whether a build gets any of these relative paths, or a file below one, such as compiled output that Git ignores."""
+    rules = directory / ".dockerignore"
+    # A Dockerfile's own rules replace those of the context.
+    if not rules.is_file() or any(directory.glob("?*.dockerignore")):
+        return True
+    lines = map(str.strip, rules.read_text(encoding="utf-8-sig").splitlines())
+    patterns = [line for line in lines if line and not line.startswith("#")]
+    sent = map(Path, exclude_paths(str(directory), patterns))
+    wanted = set(paths)
+    return any(not wanted.isdisjoint((path, *path.parents)) for path in sent)
 
 
 def _docker_tasks(job: Row) -> list[Task]:
