@@ -3,7 +3,7 @@
     ./run bench running [CASE...] [--rounds N] [--nomadpy PATH]
 
 The application is deployed with `cluster init` and `up` on an isolated host, and updated once. The products alternate in going
-first. A ratio above 1 is better.
+first. A ratio above 1 is better. The ingress runs the first `haproxy` on PATH.
 """
 
 import argparse
@@ -79,8 +79,15 @@ def _rate(report: str) -> float:
     return float(re.findall(r"Requests/sec:\s*(\S+)", report)[0])
 
 
-def _https(product: Product) -> float:
-    return _rate(_output("wrk", "-t1", "-c32", "-d3", f"https://{HOST_NAME}:{product.https_port}/"))
+def _https(product: Product, *options: str) -> float:
+    url = f"https://{HOST_NAME}:{product.https_port}/"
+    return _rate(_output("wrk", "-t1", "-c32", "-d3", *options, url))
+
+
+def _posts(product: Product) -> float:
+    script = Path(tempfile.gettempdir(), "post.lua")
+    script.write_text('wrk.method = "POST"; wrk.body = "{}"')
+    return _https(product, f"--script={script}")
 
 
 def _published(product: Product) -> float:
@@ -117,7 +124,8 @@ def _logs(product: Product) -> float:
 
 
 CASES: dict[str, tuple[str, Callable[[Product], float]]] = {
-    "https": ("HTTPS requests per second", _https),
+    "https": ("GET requests per second over HTTPS", _https),
+    "posts": ("POST requests per second over HTTPS", _posts),
     "published": ("Requests per second to a published port", _published),
     "connections": ("New connections per second to a service", _connections),
     "round-trips": ("Redis round trips per second", _round_trips),
