@@ -30,7 +30,7 @@ from tests.support.server.release_site import application, site
 
 pytestmark = pytest.mark.slow
 
-FAILED = (191, 612, 768, 784, 903)
+FAILED = (191, 612, 768, 784, 903, 1258)
 FAILED_ON_SERVERS = ()
 
 

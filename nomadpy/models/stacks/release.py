@@ -257,9 +257,11 @@ class StoredRelease(Wire, frozen=True, kw_only=True):
 
     @property
     def has_evidence_to_watch(self) -> bool:
-        """Whether any requests or crashes could fail it after its rollout."""
+        """Whether any requests or crashes could keep it from passing after its rollout."""
         baseline = self.baseline
-        return bool(self.release.checked_urls or baseline.traffic or baseline.steady_jobs)
+        # Every changed job that was serving has an entry in `open_ports`, even if it had crashed lately.
+        has_jobs = baseline.steady_jobs or baseline.open_ports
+        return bool(self.release.checked_urls or baseline.traffic or has_jobs)
 
     @property
     def blames_own_changes(self) -> bool:

@@ -122,7 +122,10 @@ class Model:
         if self._unproven:
             traffic = stricter(traffic, self._unproven.traffic["web"])
             outages = self._unproven.outages
-        return Baseline(traffic={"web": traffic}, outages=tuple(outages)), self._was_checked
+        baseline = Baseline(
+            traffic={"web": traffic}, steady_jobs=("worker",), outages=tuple(outages)
+        )
+        return baseline, self._was_checked
 
     def _release(self, version, entry):
         outcome = Outcome(version, entry.kind, self._now_s)

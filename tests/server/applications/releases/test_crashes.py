@@ -52,13 +52,15 @@ async def test_only_repeated_crashes_fail_a_deployed_release(times, exit_event, 
         assert await final_status(app) == expected
 
 
-async def test_a_service_that_crashed_before_does_not_fail_the_release():
+async def test_a_service_that_crashed_before_neither_fails_nor_passes_the_release():
     async with stack() as app:
         await app.up(service("worker", 1))
         await end_repeatedly(app, 1, exit_code=1)
         await app.up(service("worker", 2))
         await end_repeatedly(app, 5, exit_code=1)
+        await asyncio.sleep(90)
         assert await final_status(app) == ("deployed", [("worker", 2)])
+        assert app.release.verdict == "unknown"
 
 
 async def test_an_unchanged_up_does_not_end_the_watch_for_crashes():

@@ -36,7 +36,7 @@ class _Side:
         self.errors += other.errors
         self.visitors |= other.visitors
         self.is_comparable |= other.is_comparable
-        self.error_times_s = sorted([*self.error_times_s, *other.error_times_s])
+        self.error_times_s += other.error_times_s
 
 
 class Comparison:
@@ -45,19 +45,27 @@ class Comparison:
     def __init__(self, job_id: str) -> None:
         self._job_id = job_id
         self._paths: dict[str, tuple[_Side, _Side]] = defaultdict(lambda: (_Side(), _Side()))
-        self.new, self.old = _Side(), _Side()
+
+    @property
+    def new_requests(self) -> int:
+        """How many requests the new instances have served."""
+        return sum(new.requests for new, _ in self._paths.values())
+
+    def old_errors(self, path: str | None) -> int:
+        """Return the old instances' errors on one path, or on all of them."""
+        return sum(old.errors for name, (_, old) in self._paths.items() if path in (None, name))
 
     def add(self, tallies: Iterable[Tally], now_s: float) -> None:
         """Count those of the tallies that belong to this job."""
         for tally in (tally for tally in tallies if tally.job_id == self._job_id):
-            for new, old in (self._paths[tally.path], (self.new, self.old)):
-                side = old if tally.is_old else new
-                side.requests += tally.requests
-                if tally.errors:
-                    side.errors += tally.failed
-                    side.visitors.update(tally.errors)
-                    side.is_comparable |= tally.is_comparable
-                    side.error_times_s.append(now_s)
+            new, old = self._paths[tally.path]
+            side = old if tally.is_old else new
+            side.requests += tally.requests
+            if tally.errors:
+                side.errors += tally.failed
+                side.visitors.update(tally.errors)
+                side.is_comparable |= tally.is_comparable
+                side.error_times_s.append(now_s)
 
     def result(self) -> tuple[str | None, float]:
         """Return why the new instances are worse, if they are, and otherwise how many seconds the comparison should get."""
@@ -67,7 +75,7 @@ class Comparison:
                 continue
             chance = _chance_of(new, old)
             least_chance = min(least_chance, chance)
-            has_lasted = new.error_times_s[-1] - new.error_times_s[0] >= _MIN_SPAN_S
+            has_lasted = max(new.error_times_s) - min(new.error_times_s) >= _MIN_SPAN_S
             # One visitor whose requests all go to the same instance raises doubt, but proves nothing.
             is_comparable = len(new.visitors) > 1 or new.is_comparable
             if chance <= _CERTAIN and has_lasted and is_comparable and new.errors >= _MIN_ERRORS:
@@ -96,12 +104,16 @@ class Comparison:
         return totals
 
 
+def clearly_above(ratio: float, margin: float) -> float:
+    """Return the lowest share of errors that is clearly worse than `ratio`. A high ratio cannot double."""
+    doubled = 2 * ratio
+    halfway_to_all = (1 + ratio) / 2
+    return min(doubled, halfway_to_all) + margin
+
+
 def _is_clearly_higher(new: _Side, old: _Side) -> bool:
     """With enough requests, even a tiny difference is not chance."""
-    old_ratio = old.errors / old.requests
-    doubled = 2 * old_ratio
-    halfway_to_all = (1 + old_ratio) / 2
-    return new.errors / new.requests >= min(doubled, halfway_to_all) + _RATIO_MARGIN
+    return new.errors / new.requests >= clearly_above(old.errors / old.requests, _RATIO_MARGIN)
 
 
 def _chance_of(new: _Side, old: _Side) -> float:

@@ -33,6 +33,7 @@ class Experiment:
         self._pages_since_s: dict[tuple[str, str], float] = {}
         self._comparisons: dict[str, Comparison] = {}
         self._requests = self._errors = self._mixed_intervals = 0
+        self._has_recovered = False
 
     def add(self, observation: Observation, now_s: float, symptom: Symptom | None) -> None:
         """Take an observation, and the symptom that remains as of then."""
@@ -43,15 +44,22 @@ class Experiment:
         patience_s = self._compare(observation, now_s)
         self._follow_path(observation)
         is_lasting = symptom is not None and symptom.is_lasting
+        # Errors on another path, such as one that has always failed, say nothing about this one.
+        path = None if self._is_about_url else self.symptom.path
         self.is_shared = is_lasting and (
             any(kind_of(page) == "outage" for page in observation.pages)
-            or any(entry.old.errors >= _SHARED_ERRORS for entry in self._comparisons.values())
+            or any(entry.old_errors(path) >= _SHARED_ERRORS for entry in self._comparisons.values())
             or self._errors == self._requests >= _TELLING_ERRORS
         )
         is_due = now_s - self._since_s >= max(_EXPERIMENT_S, patience_s) and not self._pages_since_s
         is_partly_failing = 0 < self._errors < self._requests or self._mixed_intervals > 0
-        is_cured = symptom is None and not is_partly_failing
+        # Once the path works again, any other symptom needs an experiment of its own.
+        is_cured = (symptom is None or self._has_recovered) and not is_partly_failing
         self.is_over = self.has_helped or (is_due and (self.is_shared or is_cured))
+
+    @property
+    def _is_about_url(self) -> bool:
+        return "://" in (self.symptom.path or "")
 
     def _check_pages(self, observation: Observation, now_s: float) -> None:
         worse = {(p.job_id, p.page): p for p in observation.pages if kind_of(p) != "outage"}
@@ -75,7 +83,7 @@ class Experiment:
 
     def _follow_path(self, observation: Observation) -> None:
         """No log shows which instance has served a check of a URL, or a request that reached a service through another."""
-        if self.symptom.path and "://" in self.symptom.path:
+        if self.symptom.path and self._is_about_url:
             self._requests += _URL_REQUESTS
             self._errors += round(_URL_REQUESTS * observation.url_errors.get(self.symptom.path, 0))
         for tally in observation.tallies if observation.has_backend_control else ():
@@ -85,5 +93,6 @@ class Experiment:
         if self._errors < self._requests and self._requests >= _MIXED_REQUESTS:
             is_mixed = self._errors >= _MIXED_RATIO * self._requests
             self._mixed_intervals = self._mixed_intervals + 1 if is_mixed else 0
+            self._has_recovered = not self._errors
             self._requests = self._errors = 0
         self.has_helped = self._mixed_intervals >= _MIXED_INTERVALS

@@ -114,7 +114,7 @@ class TrialJudge:
             self._compared_since_s = now_s
         self._comparison.add(observation.tallies, now_s)
         reason, patience_s = self._comparison.result()
-        requests = self._comparison.new.requests
+        requests = self._comparison.new_requests
         usual_s = _BUSY_S if requests >= _BUSY_REQUESTS else _COMPARE_S
         if reason:
             self._seems_worse = True

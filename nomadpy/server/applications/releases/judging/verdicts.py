@@ -4,8 +4,9 @@ A release fails for a fact about its instances, or because they do worse than ol
 whose versions cannot overlap fails for a symptom alone.
 """
 
+import math
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from nomadpy.models.stacks.observations import Observation
@@ -20,8 +21,9 @@ from nomadpy.models.stacks.trial import Trial
 from nomadpy.models.stacks.verdict import MAX_CRASHES
 from nomadpy.models.stacks.watch import DOUBT_S, QUIET_S
 from nomadpy.runtime.units import SECOND
+from nomadpy.server.applications.releases.judging.caveats import blind_spots, slowness
 from nomadpy.server.applications.releases.judging.experiment import Experiment
-from nomadpy.server.applications.releases.judging.symptoms import Symptom, Symptoms, slowness
+from nomadpy.server.applications.releases.judging.symptoms import Symptom, Symptoms
 from nomadpy.server.applications.releases.judging.trials import TrialJudge
 
 OUTAGE_NOTE = "For a while, an instance of the last good release failed too, so the cause of those errors was probably outside this release."
@@ -67,7 +69,7 @@ class Judge:
 
     def __init__(self, evidence: ReleaseEvidence) -> None:
         self.judgment = Judgment(trials=evidence.trials)
-        self._watch = _Watch(evidence.baseline)
+        self._watch = _Watch(evidence.baseline, evidence.release.checked_urls)
         self._trials: dict[str, TrialJudge] = {}
         for job_id, trial in evidence.trials.items():
             self._trials[job_id] = TrialJudge(job_id, trial, self._trials)
@@ -91,13 +93,14 @@ class Judge:
 class _Watch:
     """Follows the observations after the trials. Its clock runs only while the leader observes."""
 
-    def __init__(self, baseline: Baseline) -> None:
+    def __init__(self, baseline: Baseline, checked_urls: Sequence[str]) -> None:
         self.notes: dict[str, None] = {}
         self._baseline = baseline
+        self._checked_urls = checked_urls
         self._symptoms = Symptoms(baseline)
         self._crashes: dict[str, set[int]] = defaultdict(set)
+        self._seen: list[Observation] = []
         self._warm: list[Observation] = []
-        self._previous: Observation | None = None
         self._now_s = self._deadline_s = self._watched_s = 0.0
         self._quiet_after_s = self._excused_until_s = self._retry_s = self._helped_until_s = 0.0
         self._symptom_s = 0.0
@@ -125,6 +128,7 @@ class _Watch:
             doubt = self._experiment.symptom.text
         is_quiet = not doubt and self._now_s >= self._quiet_after_s
         if is_quiet and self._watched_s >= observation.watch_s:
+            self.notes |= dict.fromkeys(blind_spots(self._baseline, self._checked_urls, self._seen))
             return Judgment("pass", slowness=slowness(self._baseline, self._warm))
         if self._now_s >= self._deadline_s and not is_quiet:
             while_excused = f", while {self._excuse}" if self._is_excused else ""
@@ -137,7 +141,8 @@ class _Watch:
 
     def _advance_clock(self, observation: Observation) -> float:
         """Return the seconds since the previous observation."""
-        previous, self._previous = self._previous or observation, observation
+        previous = self._seen[-1] if self._seen else observation
+        self._seen.append(observation)
         step_s = min(max(observation.time - previous.time, 0) / SECOND, _MAX_GAP_S)
         self._now_s += step_s
         if previous is observation or previous.stage == "rollout":
@@ -166,7 +171,10 @@ class _Watch:
             if count >= MAX_CRASHES or (crash.is_final and count):
                 times = f" {count} times" if count > 1 else ""
                 reason = f'Job "{crash.job_id}" crashed{times}: {crash.description}'
-                return ReleaseFailure(cause="service", reason=reason, job_id=crash.job_id)
+                if crash.job_id in self._baseline.steady_jobs:
+                    return ReleaseFailure(cause="service", reason=reason, job_id=crash.job_id)
+                # Its previous version crashed too, so a revert may not help, but the release must not pass.
+                self._suspect(reason, math.inf)
         return None
 
     def _blame(self, observation: Observation, symptom: Symptom | None) -> str | None:
@@ -204,6 +212,8 @@ class _Watch:
         elif experiment.is_over and experiment.is_shared:
             self.notes[OUTAGE_NOTE] = None
             self._retry_s = self._now_s + _RETRY_S
+        if experiment.is_over and observation.has_backend_control:
+            self._symptoms.forget_partial_failures()
         if experiment.is_over:
             self._experiment = None
             self._suspect(experiment.symptom.text, QUIET_S)

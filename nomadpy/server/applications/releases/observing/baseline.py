@@ -84,22 +84,18 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
         failing_paths=tuple(sorted(failing)),
         medians_ms=medians_ms,
         path_error_ratios={
-            path: ratio for path in medians_ms if (ratio := _scattered_ratio(by_path[path]))
+            path: ratio
+            for path in medians_ms
+            if (ratio := _usual_ratio([request.failed for request in by_path[path]]))
         },
     )
 
 
-def _scattered_ratio(requests: Sequence[LoggedRequest]) -> float:
-    """Return one path's share of server errors, apart from those in long runs, which were outages."""
-    runs = (list(run) for _, run in itertools.groupby(request.failed for request in requests))
-    return _usual_ratio(
-        [failed for run in runs if not (run[0] and len(run) >= _OUTAGE_REQUESTS) for failed in run]
-    )
-
-
 def _usual_ratio(errors: Sequence[bool]) -> float:
-    """An outage that has ended must not make errors look usual."""
-    return min(sum(part) / max(len(part), 1) for part in (errors, errors[-_RATIO_REQUESTS:]))
+    """Return the share of errors, apart from long runs of them. An outage that has ended must not make errors look usual."""
+    runs = (list(run) for _, run in itertools.groupby(errors))
+    usual = [each for run in runs if not (run[0] and len(run) >= _OUTAGE_REQUESTS) for each in run]
+    return min(sum(part) / max(len(part), 1) for part in (usual, usual[-_RATIO_REQUESTS:]))
 
 
 def representative(

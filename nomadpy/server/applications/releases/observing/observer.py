@@ -80,8 +80,7 @@ class Observer:
         if unfinished and unfinished - workers_among(jobs):
             return await self._observe_trials(row, jobs) if row.trials else None
         interval_s = max(_INTERVAL_S, watch_s_of(jobs) / _WATCH_ROUNDS) / (2 if is_in_doubt else 1)
-        is_worthwhile = row.has_evidence_to_watch or any(row.baseline.open_ports.values())
-        if not (is_worthwhile and self._is_due(release.phase, interval_s)):
+        if not (row.has_evidence_to_watch and self._is_due(release.phase, interval_s)):
             return None
         await self._await_handover(row)
         earlier = [entry for entry in evidence.observations if entry.stage != "trial"]
@@ -211,7 +210,13 @@ class Observer:
         # Until the rollout ends, a task may crash because another is still starting.
         since_ns = next((entry.time for entry in earlier if entry.stage != "rollout"), now_ns)
         known = {(c.instance, c.time, c.is_final) for entry in earlier for c in entry.crashes}
-        crashes = (crash for job in steady for crash in crashes_of(state, job, since_ns, health_of))
+        changed = {step.job_id for step in release.services if step.changed}
+        suspects = [
+            job
+            for job in jobs
+            if job.id in baseline.steady_jobs or (job.id in changed and job.type == "service")
+        ]
+        crashes = (c for job in suspects for c in crashes_of(state, job, since_ns, health_of))
         routed = {job_id for route in routes for job_id in route.jobs}
         observation = Observation(
             time=now_ns,
