@@ -93,6 +93,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 _REAL = ("clients", "docs", "e2e", "integration", "jepsen", "wire")
 
 
+_TOO_LATE = "would have started after NOMADPY_DEADLINE, and are in ./run test-rotating"
 _left_out: dict[str, int] = {}
 _closing = contextlib.ExitStack()
 
@@ -113,6 +114,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Check the test's prerequisites, and start it without contexts."""
+    if selection.is_too_late(item):
+        pytest.skip(_TOO_LATE)
     for marker in item.iter_markers("failif"):
         if marker.args[0]:
             pytest.fail(marker.kwargs["reason"], pytrace=False)
@@ -159,6 +162,9 @@ def pytest_testnodedown(node: Any) -> None:
 def pytest_terminal_summary(terminalreporter: Any) -> None:
     if not hasattr(terminalreporter.config, "workerinput"):
         retries.record(terminalreporter.stats, terminalreporter.config.rootpath)
+    skipped = terminalreporter.stats.get("skipped", ())
+    if late := sum(_TOO_LATE in str(report.longrepr) for report in skipped):
+        _left_out[_TOO_LATE] = late
     if _left_out:
         terminalreporter.write_sep("=", "left out of this run")
         for reason, count in _left_out.items():
@@ -177,11 +183,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     Deterministic tests (state machine, scheduler, simulator) and the fault harness's verdict are never retried.
     """
     _left_out.update(selection.leave_out(config, items))
-    # Files with the longest tests begin first, so that all processes end at about the same time.
-    long = {item.path for item in items if item.get_closest_marker("rotating")}
-    long.update(path for path in {item.path for item in items} if path.parent.name in ("e2e", "ui"))
-    long.update(selection.TESTS / name for name in selection.EXTENDED)
-    items.sort(key=lambda item: item.path not in long)
+    selection.sort(items)
     if not os.environ.get("CI"):
         return
     for item in items:

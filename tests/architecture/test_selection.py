@@ -162,6 +162,14 @@ def test_one_pass_runs_the_slow_half_of_the_fixed_set_and_a_turn(suite):
 
 
 @pytest.mark.slow
+def test_after_the_deadline_only_the_fixed_set_starts_and_the_rest_is_reported(suite):
+    add_speeds(suite, user_id=0)
+    passed, printed = run(suite, 2, "--speed", "slow", "-n", "1", NOMADPY_DEADLINE="1")
+    assert passed == {"slow", "real"}
+    assert re.search(r"^\d tests would have started after NOMADPY_DEADLINE", printed, re.MULTILINE)
+
+
+@pytest.mark.slow
 def test_an_ordinary_user_is_told_how_to_run_the_tests_that_need_root(suite):
     add_speeds(suite, user_id=1000)
     passed, printed = run(suite, "", "--speed", "quick")

@@ -63,7 +63,7 @@ async def test_one_address_waits_for_over_a_thousand_runs_and_cancels_them(clust
         waits = []
         while len(waits) < WAITERS:
             waits += [
-                tasks.create_task(send("POST", "/v1/job/slow/runs?wait=5m")) for _ in range(100)
+                tasks.create_task(send("POST", "/v1/job/slow/runs?wait=5m")) for _ in range(20)
             ]
             newest = []
             while not newest or newest[0]["QueuePosition"] < len(waits) - 1:

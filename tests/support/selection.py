@@ -3,13 +3,15 @@
 By default, every run takes the same fixed set. `--speed=quick` (`./run test`) and `--speed=slow` (`./run test-slow`) divide that set
 between them. With NOMADPY_TURN=N, a run instead takes random seeds and a share of the remaining tests, both chosen by N
 (`./run test-rotating`); adding `--speed=slow` runs the slow half of the fixed set in the same pass (`./run test-remaining`).
-NOMADPY_LONG=1 leaves nothing out (`./run test-long`).
+NOMADPY_LONG=1 leaves nothing out (`./run test-long`). NOMADPY_DEADLINE, a Unix time, is when a turn stops starting tests that
+are not in the fixed set.
 """
 
 import functools
 import hashlib
 import os
 import subprocess
+import time
 from collections import Counter
 from pathlib import Path
 
@@ -20,6 +22,7 @@ TURN = int(os.environ["NOMADPY_TURN"]) if os.environ.get("NOMADPY_TURN") else No
 TESTS = Path(__file__).resolve().parents[1]
 SHARES = 5
 _SEEDS = 1_000_000
+_ONLY_IN_TURN = pytest.StashKey[bool]()
 
 QUICK = (
     "architecture/test_core_alone.py",
@@ -143,6 +146,7 @@ _SHARED_BY_E2E = {
     "tests/support/real_cluster.py",
 }
 _RECENT_S = 12 * 3600
+_LONG_DIRECTORIES = ("e2e/", "ui/")
 
 
 def changed_paths(root=TESTS.parent):
@@ -244,13 +248,41 @@ def leave_out(config, items):
             fixed, due = part == 0, part == 1 + (TURN or 0) % (parts - 1)
         else:
             fixed, due = True, bool(item.get_closest_marker("seeded"))
-        if TURN is not None and due:
-            continue
-        if not fixed:
-            reasons[item] = "are in ./run test-rotating"
-        elif reason := _fixed_set_reason(item, config.option.speed):
+        reason = "are in ./run test-rotating"
+        if fixed:
+            reason = _fixed_set_reason(item, config.option.speed)
+        if reason and TURN is not None and due:
+            item.stash[_ONLY_IN_TURN] = True
+        elif reason:
             reasons[item] = reason
     if reasons:
         config.hook.pytest_deselected(items=list(reasons))
         items[:] = [item for item in items if item not in reasons]
     return dict(Counter(reasons.values()))
+
+
+def sort(items):
+    """Put the files in the order in which they start.
+
+    Those with tests of the fixed set come first, because a deadline does not apply to them, and the longest of those lead, so
+    that all processes end at about the same time. Then come the files for what changed, and the rest, in the turn's own order.
+    """
+    fixed = {item.path for item in items if _ONLY_IN_TURN not in item.stash}
+    long = {item.path for item in items if item.get_closest_marker("rotating")}
+    affected = () if TURN is None else affected_files(changed_paths())
+
+    @functools.cache
+    def place(path):
+        name = file_name(path)
+        if path in fixed:
+            is_long = path in long or name in EXTENDED or name.startswith(_LONG_DIRECTORIES)
+            return (0 if is_long else 1), b""
+        return (2 if name in affected else 3), hashlib.sha256(f"{TURN}{name}".encode()).digest()
+
+    items.sort(key=lambda item: place(item.path))
+
+
+def is_too_late(item):
+    """Whether a test that only this turn has would start after the deadline."""
+    deadline_s = os.environ.get("NOMADPY_DEADLINE")
+    return bool(deadline_s and _ONLY_IN_TURN in item.stash and time.time() > int(deadline_s))
