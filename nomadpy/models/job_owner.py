@@ -49,6 +49,14 @@ def owning_database(job: Job | JobListStub | None) -> str | None:
     return job.meta.get(DATABASE_META) if job is not None and job.meta else None
 
 
+def owner_keys(job: Job) -> frozenset[str | tuple[str, str]]:
+    """Return the keys of the jobs table's owner index: each owner's meta key, alone and with its value."""
+    if not job.meta:
+        return frozenset()
+    marks = [(key, job.meta[key]) for key in (STACK_KEY, DATABASE_META) if key in job.meta]
+    return frozenset((*marks, *(key for key, _ in marks)))
+
+
 def pool_job_id(job_id: str) -> str:
     """Return the ID of the job that runs this job's warm workers, if it has any."""
     return job_id + JOB_SUFFIX

@@ -37,7 +37,7 @@ from nomadpy.models.frameworks.framework import (
     FrameworkRole,
 )
 from nomadpy.models.images import images_of
-from nomadpy.models.job_owner import owning_stack
+from nomadpy.models.job_owner import owner_keys, owning_stack
 from nomadpy.models.jobs.health import HealthNotification, HealthRecord, WebhookCounters
 from nomadpy.models.jobs.job import (
     Job,
@@ -328,7 +328,7 @@ JOBS: TableSpec[JobKey, Job] = TableSpec(
             True if job.run_policy and job.run_policy.workers and not job.stop else None
         ),
     },
-    multi_indexes={"claims": claim_keys, "constrains": constrained_jobs},
+    multi_indexes={"claims": claim_keys, "constrains": constrained_jobs, "owner": owner_keys},
     orders={"changed": _CHANGED, "runs": _RUNS},
 )
 JOB_VERSIONS: TableSpec[VersionKey, Job] = TableSpec(

@@ -11,7 +11,7 @@ are quoted with " or `. An unknown selector fails during evaluation, not parsing
 import functools
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import NoReturn
 
 import msgspec
@@ -34,11 +34,15 @@ _KEYWORDS = {"and", "or", "not", "in", "contains", "matches", "is", "empty"}
 _ERROR_PREFIX = "failed to create result paginator: failed to read filter expression: "
 _OPERATORS = '"!=", "==", "contains", "in", "is", "matches", "not" or [ \\t\\r\\n]'
 
+type Requirements = Mapping[tuple[str, ...], str | None]
+"""By selector, the value that every matching object has there. None stands for a map key with any value."""
+
 
 class Filter:
     """A stateless predicate, shared by all requests with the same expression."""
 
-    def __init__(self, test: Test, names: int) -> None:
+    def __init__(self, test: Test, names: int, requirements: Requirements) -> None:
+        self.requirements = requirements
         self._test = test
         self._names = names
 
@@ -76,7 +80,7 @@ def _parse_cached(text: str, any_item_of: str) -> Filter:
     parser = _Parser(text, any_item_of)
     test = parser.either(0)
     parser.expect_end()
-    return Filter(test, parser.names)
+    return Filter(test, parser.names, parser.requirements)
 
 
 class _Parser:
@@ -93,6 +97,7 @@ class _Parser:
         self._slots: dict[str, int] = {}
         self._comparisons = 0
         self.names = 0
+        self.requirements: dict[tuple[str, ...], str | None] = {}
 
     def either(self, depth: int) -> Test:
         if depth > MAX_DEPTH:
@@ -100,6 +105,8 @@ class _Parser:
         parts = [self.both(depth)]
         while self._take_word("or"):
             parts.append(self.both(depth))
+        if depth == 0 and len(parts) > 1:
+            self.requirements.clear()
         return parts[0] if len(parts) == 1 else lambda scope: any(part(scope) for part in parts)
 
     def both(self, depth: int) -> Test:
@@ -121,7 +128,7 @@ class _Parser:
         if self._at_collection():
             return self.collection(depth)
         self._item_slot = 0
-        test = self.match()
+        test = self.match(is_required=depth == 0)
         if not self._item_slot:
             return test
         items = Selector(self._any_item_of, (self._any_item_of,))
@@ -149,17 +156,24 @@ class _Parser:
         weight = self._comparisons - before
         return filter_values.each(selector, slots, inner, weight, every=is_all)
 
-    def match(self) -> Test:
+    def match(self, *, is_required: bool) -> Test:
+        """Parse one comparison. is_required: it is outside of any `not`, parentheses and braces."""
         self._comparisons += 1
         left = self._value("a selector, a value or (")
         if self._take_op("=="):
-            return filter_values.equals(self._selector(left), self._value("a value").text)
+            selector = self._selector(left)
+            value = self._value("a value").text
+            if is_required:
+                self.requirements[selector.parts] = value
+            return filter_values.equals(selector, value)
         if self._take_op("!="):
             equal = filter_values.equals(self._selector(left), self._value("a value").text)
             return lambda scope: not equal(scope)
         negate = self._take_word("not")
         if self._take_word("in"):
             selector = self._selector(self._value("a selector"))
+            if is_required and not negate:
+                self.requirements.setdefault((*selector.parts, left.text), None)
             predicate = filter_values.contains(selector, left.text)
         elif self._take_word("contains"):
             predicate = filter_values.contains(self._selector(left), self._value("a value").text)

@@ -31,6 +31,7 @@ from nomadpy.server.access.variables.endpoints import NO_KEY
 from nomadpy.server.kernel.endpoint_base import Services, evaluation_of, written
 from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import Listing
+from nomadpy.server.kernel.reads.narrowing import allocs_by_age, requirements_of
 from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.stubs import alloc_stub
 from nomadpy.server.kernel.reads.visibility import visible_to
@@ -69,7 +70,7 @@ class Allocs:
             chosen = (
                 snapshot.allocs_by_prefix(options.prefix)
                 if options.prefix
-                else snapshot.allocs_by_age()
+                else allocs_by_age(snapshot, visible.namespace, requirements_of(options))
             )
             return Listing(
                 visible.filter(chosen),

@@ -11,6 +11,7 @@ from nomadpy.rpc.methods import evals
 from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.listing import Listing
+from nomadpy.server.kernel.reads.narrowing import evals_by_age, requirements_of
 from nomadpy.server.kernel.reads.query import Found, check_uuid, check_uuid_prefix, truth
 from nomadpy.server.kernel.reads.response_cache import encode, itself
 from nomadpy.server.kernel.reads.stubs import plain_stubs
@@ -108,8 +109,14 @@ class Evals:
 
 def _selected(snapshot: Snapshot, visible: Visible, request: calls.Read) -> Span[Evaluation]:
     prefix = request.options.prefix
-    chosen = visible.filter(snapshot.evals_by_prefix(prefix) if prefix else snapshot.evals_by_age())
-    job, status = request.flags.get("job"), request.flags.get("status")
+    job = request.flags.get("job")
+    status = request.flags.get("status")
+    if prefix:
+        candidates = snapshot.evals_by_prefix(prefix)
+    else:
+        job_id = job or requirements_of(request.options).get(("JobID",))
+        candidates = evals_by_age(snapshot, visible.namespace, job_id)
+    chosen = visible.filter(candidates)
     if not job and not status:
         return chosen
     return chosen.where(

@@ -23,6 +23,7 @@ from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.server.kernel.endpoint_base import Services
 from nomadpy.server.kernel.reads.job_secrets import SecretsView
 from nomadpy.server.kernel.reads.listing import ALL_ROWS, Listing
+from nomadpy.server.kernel.reads.narrowing import indexed_jobs, requirements_of
 from nomadpy.server.kernel.reads.query import Found, truth
 from nomadpy.server.kernel.reads.response_cache import encode
 from nomadpy.server.kernel.reads.stubs import plain_stubs
@@ -77,12 +78,21 @@ class JobReads:
     async def list(self, context: CallContext, request: Read) -> Answer:
         """List the jobs in one or all namespaces."""
         visible = visible_to(context, request.options)
+        prefix = request.options.prefix
+
+        def select(snapshot: Snapshot) -> Span[Job]:
+            required = requirements_of(request.options)
+            candidates = None if prefix else indexed_jobs(snapshot, visible.namespace, required)
+            if candidates is None:
+                return jobs_of(snapshot, visible, prefix)
+            return visible.filter(candidates)
+
         return await job_list(
             self._services,
             context,
             jobs.LIST,
             request,
-            lambda snapshot: jobs_of(snapshot, visible, request.options.prefix),
+            select,
             meta=truth(request.flags, "meta"),
         )
 
