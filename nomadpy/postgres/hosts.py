@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from nomadpy.api_client.client import Client
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.jobs import job_stubs
 from nomadpy.models.job_owner import owning_database
 from nomadpy.postgres import control, members
@@ -38,7 +39,7 @@ class Replicated(NamedTuple):
 def replicated_databases(client: Client) -> list[Replicated]:
     """Return the running databases that have a replica."""
     databases = []
-    for job in job_stubs(client, "*"):
+    for job in job_stubs(client, "*", job_filters.DATABASES):
         if owning_database(job) is not None and not job.stop:
             scoped = Client(
                 client.settings._replace(namespace=job.namespace), listener=client.listener

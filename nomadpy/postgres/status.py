@@ -9,6 +9,7 @@ import msgspec
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError, CliError
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.jobs import job_document, read_health
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.settings import format_command
@@ -113,7 +114,8 @@ def list_databases(client: Client) -> list[Listed]:
                     rows[database.namespace, database.name] = _summary(
                         database, _health(scoped, database)
                     )
-    for stub in views(JobListStub, find(client, "/v1/jobs", optional=bool(rows), meta=True)):
+    stubs = find(client, "/v1/jobs", optional=bool(rows), meta=True, filter=job_filters.DATABASES)
+    for stub in views(JobListStub, stubs):
         database_id = owning_database(stub)
         if database_id and not stub.parent_id:
             health = (stub.health and stub.health.state) or stub.status

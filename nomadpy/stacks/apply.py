@@ -11,6 +11,7 @@ import msgspec
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ApiError, CliError
 from nomadpy.api_client.progress import ProgressEvent
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.lookups import find
 from nomadpy.api_client.routes.nodes import list_nodes
 from nomadpy.api_client.routes.variables import write_items
@@ -30,7 +31,7 @@ from nomadpy.models.replies import JobRegisterResponse
 from nomadpy.models.stacks.variables import inputs_path
 from nomadpy.runtime.printable import one_line
 from nomadpy.stacks.cluster import check_nodes, warn_of_short_grace
-from nomadpy.stacks.jobs import listed_jobs, stack_name, task_names
+from nomadpy.stacks.jobs import jobs_read, listed_jobs, stack_name, task_names
 from nomadpy.stacks.release_files import release_variables
 from nomadpy.stacks.releases.secrets import read_secret, secret_items, store_secret
 from nomadpy.stacks.reporting.job_warnings import combined_warnings
@@ -103,12 +104,14 @@ def check_stack(
     """
     names = sorted({job.namespace for job in stack.jobs} or {namespace} - {""})
     reads = [Read(f"/v1/namespace/{escaped(name)}", {"namespace": name}) for name in names]
-    reads += [Read("/v1/jobs", {"namespace": name, "meta": True}) for name in names]
+    reads += [jobs_read(name, job_filters.in_stack(stack.name)) for name in names]
     with client.read_ahead([*reads, *map(_plan_request, stack.jobs)]):
         new = [
             name for name in names if find(client, f"/v1/namespace/{escaped(name)}", name) is None
         ]
-        present = [job for name in names if name not in new for job in listed_jobs(client, name)]
+        present = [
+            job for name in names if name not in new for job in _related_jobs(client, stack, name)
+        ]
         left_over = _left_over(stack, views(JobListStub, present))
         remaining = [job for job in left_over if (job.parent_id or job.id) not in keep]
         pruned = remaining if prune else []
@@ -239,6 +242,21 @@ def _imported_variables(client: Client, stub: JobListStub) -> list[str]:
     if read_secret(client, inputs_path(stub.id), stub.namespace, optional=True):
         paths.add(inputs_path(stub.id))
     return sorted(paths)
+
+
+def _related_jobs(client: Client, stack: Stack, namespace: str) -> list[Row]:
+    """Return a stack's jobs in a namespace, and the other jobs that may have an ID which it wants."""
+    members = listed_jobs(client, namespace, job_filters.in_stack(stack.name))
+    known = {member["ID"] for member in members}
+    # If a job has exactly this ID, it is the first with the prefix.
+    reads = [
+        Read("/v1/jobs", {"namespace": namespace, "meta": True, "prefix": job.id, "per_page": 1})
+        for job in stack.jobs
+        if job.namespace == namespace and job.id not in known
+    ]
+    with client.read_ahead(reads):
+        pages = [client.get(read.path, read.query, doing="listing jobs") or () for read in reads]
+    return members + [job for page in pages for job in page if job["ID"] not in known]
 
 
 def _left_over(stack: Stack, present: list[JobListStub]) -> list[JobListStub]:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from nomadpy.api_client.client import Client, Read, escaped
 from nomadpy.api_client.errors import ignoring_status
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.releases import stack_read, stored_stack
 from nomadpy.api_client.views import view, views
@@ -17,7 +18,7 @@ from nomadpy.models.nodes.host_volume import HostVolumeStub
 from nomadpy.models.stacks.history import ReleaseList
 from nomadpy.models.stacks.stack import StoredStack
 from nomadpy.models.stacks.variables import record_path
-from nomadpy.stacks.jobs import job_tasks, stack_jobs
+from nomadpy.stacks.jobs import job_tasks, jobs_read, stack_jobs
 from nomadpy.stacks.record import Record, load_record
 from nomadpy.stacks.requests import Row, host_volumes
 
@@ -127,7 +128,7 @@ def read_stack(
 def _first_reads(namespace: str, name: str) -> list[Read]:
     """Return the reads of the job list, the volume list, the record and the history, for `Client.read_ahead`."""
     return [
-        Read("/v1/jobs", {"namespace": namespace, "meta": True}),
+        jobs_read(namespace, job_filters.in_stack(name)),
         Read("/v1/volumes", {"namespace": namespace, "type": "host"}),
         Read(f"/v1/var/{record_path(name)}", {"namespace": namespace}),
         stack_read(namespace, name),

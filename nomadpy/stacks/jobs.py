@@ -1,6 +1,7 @@
 """Find a stack's jobs, and read their structure."""
 
-from nomadpy.api_client.client import Client
+from nomadpy.api_client.client import Client, Read
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.views import view, views
 from nomadpy.models.job_owner import owning_stack
 from nomadpy.models.jobs.job import Job, JobListStub, TaskGroup
@@ -14,10 +15,16 @@ def job_tasks(job: Job | Row) -> list[tuple[TaskGroup, Task]]:
     return [(group, task) for group in groups for task in group.tasks or ()]
 
 
-def listed_jobs(client: Client, namespace: str = "") -> list[Row]:
-    """Return the jobs in a namespace, including their metadata."""
-    query = {"meta": True, **({"namespace": namespace} if namespace else {})}
-    return client.get("/v1/jobs", query, doing="listing jobs") or []
+def jobs_read(namespace: str, selection: str | None) -> Read:
+    """Return the request of `listed_jobs`, for `Client.read_ahead`."""
+    query = {"meta": True, "namespace": namespace, "filter": selection}
+    return Read("/v1/jobs", {name: value for name, value in query.items() if value})
+
+
+def listed_jobs(client: Client, namespace: str = "", selection: str | None = None) -> list[Row]:
+    """Return the jobs in a namespace, including their metadata. `selection` is one of `job_filters`."""
+    read = jobs_read(namespace, selection)
+    return client.get(read.path, read.query, doing="listing jobs") or []
 
 
 def stack_name(job: Job | JobListStub | Row) -> str:
@@ -36,5 +43,5 @@ def task_names(job: Job | Row) -> set[str]:
 
 def stack_jobs(client: Client, name: str, namespace: str = "") -> list[JobListStub]:
     """Return a stack's jobs, including their children."""
-    jobs = listed_jobs(client, namespace)
+    jobs = listed_jobs(client, namespace, job_filters.in_stack(name))
     return views(JobListStub, (job for job in jobs if stack_name(job) == name))

@@ -17,6 +17,7 @@ import msgspec
 from nomadpy.acl.workload import RELEASE_SUFFIX
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import ApiError
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.jobs import job_stubs
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.api_client.routes.variables import read_items, write_items
@@ -235,7 +236,7 @@ def _has_older_run(client: Client, job: Job, versions: list[Job]) -> bool:
     oldest_index = min(version.job_modify_index for version in versions)
     return any(
         stub.status != "dead" and stub.create_index < oldest_index
-        for stub in job_stubs(client, job.namespace)
+        for stub in job_stubs(client, job.namespace, job_filters.children_of(job.id))
         if stub.parent_id == job.id and stub.type != "service"
     )
 

@@ -11,12 +11,16 @@ from nomadpy.stacks.jobs import job_tasks
 from nomadpy.stacks.requests import Row
 
 MAX_JOBS = 500
+CANDIDATES = (
+    'ParentID == "" and Status != "dead" and any TaskGroups as group '
+    "{ any group.Tasks as task { task.Secrets is not empty or task.Templates is not empty } }"
+)
 _READ = re.compile(r'\b(nomadVar|secret)\s+["`]([^"`]{1,512})["`]')
 
 
 def variable_users(client: Client, path: str) -> Row:
     """Return the live jobs in the client's namespace that read a variable, and how many were not searched."""
-    stubs = [stub for stub in job_stubs(client) if stub.status != "dead" and not stub.parent_id]
+    stubs = job_stubs(client, selection=CANDIDATES)
     users = []
     for stub in stubs[:MAX_JOBS]:
         job = job_document(client, stub.id, optional=True)

@@ -10,9 +10,13 @@ from nomadpy.models.jobs.health import JobHealth
 from nomadpy.models.jobs.job import JobListStub
 
 
-def job_stubs(client: Client, namespace: str | None = None) -> list[JobListStub]:
-    """List jobs with their metadata."""
-    query = {"namespace": namespace, "meta": True}
+def job_stubs(
+    client: Client, namespace: str | None = None, selection: str | None = None
+) -> list[JobListStub]:
+    """List jobs with their metadata. `selection` is a filter expression."""
+    query: dict[str, Any] = {"namespace": namespace, "meta": True}
+    if selection:
+        query["filter"] = selection
     return views(JobListStub, client.get("/v1/jobs", query, doing="listing jobs"))
 
 

@@ -28,6 +28,12 @@ def unmatched_warning(client: Client, namespace: str, pattern: str, kind: str = 
         if kind and kind not in kinds:
             return f"-kind {kind} matches none of the subject's current alerts: {', '.join(kinds)}"
         return None
+    if pattern.startswith("job/"):
+        first = read(
+            "/v1/jobs", prefix=pattern.removeprefix("job/").removesuffix("*"), per_page="1"
+        )
+        if any(matches(f"job/{job['ID']}") for job in first):
+            return None
     subjects = ["servers", "snapshots", *(alert["Subject"] for alert in alerts)]
     match pattern.partition("/")[0]:
         case "job":

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from nomadpy.api_client.client import escaped
 from nomadpy.api_client.errors import UsageError
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.views import views
 from nomadpy.cli.commands.importing import (
     APPLYING,
@@ -129,7 +130,7 @@ def _quietly(run: Callable[[], int]) -> int:
 def list_(call: Call) -> int:
     """List stacks."""
     stacks: dict[tuple[str, str], list[JobListStub]] = {}
-    for job in views(JobListStub, listed_jobs(call.client)):
+    for job in views(JobListStub, listed_jobs(call.client, selection=job_filters.STACK_MEMBERS)):
         if stack_name(job) and not job.parent_id:
             stacks.setdefault((stack_name(job), job.namespace), []).append(job)
     rows = [

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.lookups import readable
 from nomadpy.importers.jobs.stack import NETWORK_KEY
 from nomadpy.stacks.cluster import has_network
@@ -14,10 +15,11 @@ def uses_network(
     client: Client, name: str, namespaces: tuple[str, ...], *, is_requested: bool
 ) -> bool:
     """A deployed stack keeps its kind of network until the user asks. Raises CliError."""
+    query = {"meta": True, "filter": job_filters.in_stack(name)}
     jobs = [
         job
         for namespace in namespaces
-        for job in readable(client, "/v1/jobs", namespace=namespace, meta=True) or ()
+        for job in readable(client, "/v1/jobs", namespace=namespace, **query) or ()
         if stack_name(job) == name
     ]
     is_enabled = has_network(client)

@@ -2,6 +2,7 @@
 
 from nomadpy.api_client.client import Client
 from nomadpy.api_client.errors import CliError
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.settings import format_command
 from nomadpy.models.jobs.stack_meta import STACK_KEY
 from nomadpy.runtime.printable import one_line
@@ -33,7 +34,8 @@ def warn_of_split_stack(client: Client, job_id: str, namespace: str) -> None:
 
 def _stacks_by_job(client: Client, **query: str) -> dict[str, str]:
     try:
-        jobs = client.get("/v1/jobs", {"meta": True, **query}, doing="listing jobs")
+        selection = {"meta": True, "filter": job_filters.STACK_MEMBERS}
+        jobs = client.get("/v1/jobs", selection | query, doing="listing jobs")
     except CliError:
         return {}  # A hint must not block the command or replace its error.
     return {

@@ -8,6 +8,7 @@ import msgspec
 from nomadpy.api_client.client import Client, escaped
 from nomadpy.api_client.errors import CliError, UsageError
 from nomadpy.api_client.monitoring.task_failure import troubles
+from nomadpy.api_client.routes import job_filters
 from nomadpy.api_client.routes.instances import job_instances
 from nomadpy.api_client.routes.jobs import job_document, read_health
 from nomadpy.api_client.routes.lookups import find
@@ -124,7 +125,9 @@ def plan_one_off(
         _check_no_writer(client, job, group, mounts, views(AllocationListStub, allocs))
     is_exclusive = job.periodic and (job.periodic.prohibit_overlap or job.periodic.max_running == 1)
     if is_exclusive and not overrides.command:
-        stubs = views(JobListStub, listed_jobs(client, job.namespace))
+        stubs = views(
+            JobListStub, listed_jobs(client, job.namespace, job_filters.children_of(job.id))
+        )
         if any(stub.parent_id == job.id and stub.status != "dead" for stub in stubs):
             raise CliError("An earlier run has not finished. To run next to it, specify a command.")
     if others := [task.name for task in group.tasks or () if task.name != service.task["Name"]]:
@@ -174,7 +177,7 @@ def _check_no_writer(
     ):
         writer = job_id
     else:
-        listed = views(JobListStub, listed_jobs(client, namespace))
+        listed = views(JobListStub, listed_jobs(client, namespace, job_filters.children_of(job_id)))
         children = (stub for stub in listed if stub.parent_id == job_id)
         writer = next((stub.id for stub in children if stub.status != "dead"), "")
     if writer:

@@ -218,12 +218,14 @@ def test_roles_with_a_policy_that_was_deleted_are_named_and_marked(
         f"GET /v1/acl/role/{ROLE['ID']}": role,
         "GET /v1/acl/policies": [{"Name": "kept"}],
     }
-    with fake_agent(routes, monkeypatch):
+    with fake_agent(routes, monkeypatch) as agent:
         status, out, err = run(capsys, "acl", "policy", "delete", "readonly")
         assert (status, out) == (0, "Successfully deleted readonly policy!\n")
         assert err.startswith("These roles still reference the deleted policy: readers.\n")
         out = run(capsys, "acl", "role", "info", ROLE["ID"])[1]
         assert fields(out)["Policies"] == "kept, readonly (does not exist)"
+        queries = [query for query, _ in agent.requests_to("GET /v1/acl/policies")]
+        assert [query.get("per_page") for query in queries] == ["1", "1"]
         assert "kept, readonly (does not exist)" in run(capsys, "acl", "role", "list")[1]
 
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from nomadpy.api_client.client import Client, escaped
+from nomadpy.api_client.client import Client, Query, escaped
 from nomadpy.api_client.errors import ApiError, UsageError
 from nomadpy.cli.core.command import JSON, Call, command
 from nomadpy.cli.core.flags import Flag, many, text
@@ -127,10 +127,15 @@ def _names(role: dict[str, Any]) -> list[str]:
 def _missing(client: Client, roles: list[dict[str, Any]]) -> frozenset[str]:
     """Return the roles' policies that no longer exist. Anyone who can read a role can list its policies."""
     referenced = frozenset(name for role in roles for name in _names(role))
+    # If a policy has exactly this name, it is the first with the prefix.
+    queries: list[Query] = [{"prefix": name, "per_page": 1} for name in sorted(referenced)]
+    if len(roles) > 1:
+        queries = [{}]
     try:
-        return referenced - {policy["Name"] for policy in client.get("/v1/acl/policies")}
+        policies = [row for query in queries for row in client.get("/v1/acl/policies", query)]
     except ApiError:
         return frozenset()
+    return referenced - {policy["Name"] for policy in policies}
 
 
 def _policies(role: dict[str, Any], missing: frozenset[str]) -> str:
