@@ -7,6 +7,7 @@ import pytest
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.silences import unmatched_warning
+from nomadpy.cli.core.id_lookup import matching_jobs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.postgres.status import list_databases
 from nomadpy.stacks.apply import check_stack
@@ -65,6 +66,21 @@ def test_a_deploy_finds_a_job_that_has_its_name_without_listing_the_others(agent
     ):
         check_stack(client, stack, print, prune=False, keep=(), namespace="default")
     assert unlimited_lists(agent) == []
+
+
+@pytest.mark.parametrize(("typed", "match_count", "sent"), [("etl", 1, 2), ("et", 51, 53)])
+def test_finding_a_job_by_its_id_does_not_list_its_runs(agent, typed, match_count, sent):
+    rows = [{"ID": "etl"}, *({"ID": f"etl/dispatch-{number}"} for number in range(50))]
+    pages = []
+
+    def list_jobs(query, _):
+        pages.append(rows[: int(query.get("per_page", len(rows)))])
+        return pages[-1]
+
+    agent.routes["GET /v1/jobs"] = list_jobs
+    with contextlib.closing(Client(Settings(agent.address, "", "default", ""))) as client:
+        assert len(matching_jobs(client, typed)) == match_count
+    assert sum(map(len, pages)) == sent
 
 
 def test_stack_ls_requests_only_the_jobs_of_stacks(agent, capsys):

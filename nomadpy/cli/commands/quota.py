@@ -153,7 +153,8 @@ def status(call: Call) -> int:
     quota = find_by_name(call.client, "quota", call.operand())
     if call.formatted(quota):
         return 0
-    spaces = call.client.get("/v1/namespaces", doing="retrieving namespaces")
+    query = {"filter": f"Quota == {json.dumps(quota['Name'])}"}
+    spaces = call.client.get("/v1/namespaces", query, doing="retrieving namespaces")
     users = [row["Name"] for row in spaces if row["Quota"] == quota["Name"]]
     rows = [
         ("Name", quota["Name"]),

@@ -9,7 +9,7 @@ from nomadpy.api_client.settings import format_command
 from nomadpy.cli.commands.alloc.files import frames
 from nomadpy.cli.core.command import GENERAL, JSON, VERBOSE, Call, command
 from nomadpy.cli.core.flags import Flag, text
-from nomadpy.cli.core.id_lookup import find_node
+from nomadpy.cli.core.id_lookup import find_node, matching_jobs
 from nomadpy.cli.core.open_ui import UI, open_page
 from nomadpy.cli.core.output import pairs, say, section, table
 
@@ -43,7 +43,7 @@ def status(call: Call) -> int:
     if not call.operands:
         return job_status.status.run(flags)
     name = call.operand()
-    jobs = call.client.get("/v1/jobs", {"prefix": name}, doing="querying jobs")
+    jobs = matching_jobs(call.client, name)
     if any(job["ID"] == name for job in jobs):
         return job_status.status.run([*flags, name])
     kinds = {"jobs"} if jobs else set()

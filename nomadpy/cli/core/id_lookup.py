@@ -12,6 +12,7 @@ lazy from nomadpy.api_client.routes.instances import job_instances
 
 Row = dict[str, Any]
 UUID_LENGTH = 36
+_FIRST_JOBS = 2
 _SHORT_ID_LENGTH = 8
 
 
@@ -258,11 +259,22 @@ def say_no_variables(client: Client, prefix: str, text: str) -> None:
         say_none(client, text)
 
 
+def matching_jobs(client: Client, prefix: str) -> list[Row]:
+    """Return the stubs of the jobs with this ID or, if there are none, with this prefix."""
+    query = {"prefix": prefix}
+    # A job can have thousands of children, whose IDs start with its own. In one namespace, it is listed before them.
+    limit = {} if client.settings.namespace == "*" else {"per_page": _FIRST_JOBS}
+    rows: list[Row] = client.get("/v1/jobs", query | limit, doing="querying jobs")
+    if exact := [row for row in rows if row["ID"] == prefix]:
+        return exact
+    if limit and len(rows) == _FIRST_JOBS:
+        rows = client.get("/v1/jobs", query, doing="querying jobs")
+    return rows
+
+
 def find_job(client: Client, prefix: str) -> Row:
     """Return a job's stub by exact name, or else by unique prefix."""
-    rows: list[Row] = client.get("/v1/jobs", {"prefix": prefix}, doing="querying jobs")
-    exact = [row for row in rows if row["ID"] == prefix]
-    matches = exact or rows
+    matches = matching_jobs(client, prefix)
     if not matches:
         check_namespace(client)
         raise CliError(

@@ -51,8 +51,10 @@ def test_the_example_can_be_applied_in_both_forms(
 def test_a_quota_is_shown_with_its_usage(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with fake_agent(ROUTES, monkeypatch):
+    with fake_agent(ROUTES, monkeypatch) as agent:
         _, out, _ = run(capsys, "quota", "status", "default")
+        ((query, _),) = agent.requests_to("GET /v1/namespaces")
+        assert query["filter"] == 'Quota == "default-quota"'
         rows = (re.split("  +", line) for line in out.splitlines())
         lines = {name: values for name, *values in rows}
         assert "Namespaces  = a" in out

@@ -70,7 +70,7 @@ def test_one_job_is_shown_with_all_its_parts(
     with fake_agent(status_routes(), monkeypatch) as agent:
         status, out, _ = run(capsys, "job", "status", "we")
         assert status == 0
-        assert agent.requests_to("GET /v1/jobs")[0][0] == {"prefix": "we"}
+        assert agent.requests_to("GET /v1/jobs")[0][0] == {"prefix": "we", "per_page": "2"}
         for words in (
             "ID            = web",
             "Status        = running",
