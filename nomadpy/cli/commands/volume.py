@@ -271,8 +271,10 @@ class NoVolumeError(CliError):
 
 def find_volume(client: Client, wanted: str, query: Query | None = None) -> Row:
     """Return the volume with this ID, name, or unique ID prefix. Raises CliError."""
+    quoted = json.dumps(wanted, ensure_ascii=False)
+    candidates = {"type": "host", "filter": f"Name == {quoted} or ID contains {quoted}"}
     rows: list[Row] = client.get(
-        "/v1/volumes", {"type": "host", **(query or {})}, doing="querying volumes"
+        "/v1/volumes", candidates | (query or {}), doing="querying volumes"
     )
     for matches in (
         [row for row in rows if row["ID"] == wanted],

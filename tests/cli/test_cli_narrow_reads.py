@@ -1,4 +1,4 @@
-"""Commands that are about one stack, database or job do not download the namespace's other jobs."""
+"""Commands that are about one stack, database, job or volume do not download the namespace's other ones."""
 
 import contextlib
 
@@ -7,6 +7,7 @@ import pytest
 from nomadpy.api_client.client import Client, Settings
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.routes.silences import unmatched_warning
+from nomadpy.cli.commands.volume import find_volume
 from nomadpy.cli.core.id_lookup import matching_jobs
 from nomadpy.importers.jobs.stack import JobText, Stack
 from nomadpy.postgres.status import list_databases
@@ -81,6 +82,14 @@ def test_finding_a_job_by_its_id_does_not_list_its_runs(agent, typed, match_coun
     with contextlib.closing(Client(Settings(agent.address, "", "default", ""))) as client:
         assert len(matching_jobs(client, typed)) == match_count
     assert sum(map(len, pages)) == sent
+
+
+def test_finding_a_volume_does_not_list_the_others(agent):
+    agent.routes["GET /v1/volumes"] = [{"ID": "1234", "Name": "data"}]
+    with contextlib.closing(Client(Settings(agent.address, "", "default", ""))) as client:
+        assert find_volume(client, "data")["ID"] == "1234"
+    ((query, _),) = agent.requests_to("GET /v1/volumes")
+    assert query["filter"] == 'Name == "data" or ID contains "data"'
 
 
 def test_stack_ls_requests_only_the_jobs_of_stacks(agent, capsys):
