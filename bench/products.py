@@ -162,7 +162,7 @@ class Agent:
         def are_ready() -> bool:
             ready = sum(node["Status"] == "ready" for node in self.api.get("/v1/nodes"))
             # Listing many nodes too often would slow down their registration.
-            time.sleep((count - ready) / 2000)
+            time.sleep(max(count - ready, 0) / 2000)
             return bool(ready >= count)
 
         self.wait_for(f"{count} ready nodes", are_ready)
@@ -251,13 +251,15 @@ def servers(product: Product, count: int, *, secure: bool = False) -> Iterator[l
 
 
 @contextlib.contextmanager
-def simulated_nodes(product: Product, server: Agent, count: int) -> Iterator[None]:
-    """Register large nodes that send heartbeats and leave their allocations pending."""
+def simulated_nodes(
+    product: Product, server: Agent, count: int, *, mode: str = "static"
+) -> Iterator[None]:
+    """Register large nodes that send heartbeats. They leave their allocations pending, unless nomadpy's `mode` is live."""
     if product.is_nomad:
         command = [sys.executable, "-m", "bench.nomad_nodes", server.rpc_address, str(count)]
     else:
         command = [product.executable, "simulate", "nodes", f"-count={count}", "-shape=big"]
-        command += ["-mode=static", f"-address={server.rpc_address}"]
+        command += [f"-mode={mode}", f"-address={server.rpc_address}"]
     if server.credentials:
         command += [f"--{name}={file}" for name, file in server.credentials.files("client").items()]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
