@@ -188,9 +188,9 @@ class Cluster:
     def _create_subjects(self) -> None:
         script = f"exec tail -n +1 -f {shlex.quote(str(self._log_source))}"
         logger = _service_job("logger", count=1, script=script, is_real=True)
-        for revision in ("1", "2"):
+        for revision in (1, 2):
             source = {"Source": "{}", "Format": "json"}
-            body = {"Job": logger | {"Meta": {"revision": revision}}, "Submission": source}
+            body = {"Job": logger | {"Meta": {"revision": str(revision)}}, "Submission": source}
             self._api.put("/v1/jobs", body)
             self._agent.wait_for("the deployment", self._is_settled)
         batch = {"Type": "batch", "ParameterizedJob": {}}
