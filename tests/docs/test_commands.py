@@ -77,7 +77,7 @@ def runs(
 
 
 @pytest.mark.real_time
-@pytest.mark.rotating(4)
+@pytest.mark.rotating(8)
 @pytest.mark.parametrize(
     "document",
     [

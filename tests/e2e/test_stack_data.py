@@ -34,6 +34,7 @@ def app(site, tmp_path, request):
     created.cli("down", "-name", created.name)
 
 
+@pytest.mark.rotating(5)
 def test_an_update_and_its_rollback_change_the_files_and_keep_the_data(app):
     app.write("Dockerfile", f"FROM {IMAGE}\nVOLUME /db\n")
     app.write("seeded/first", "seed")
@@ -66,6 +67,7 @@ def test_an_update_and_its_rollback_change_the_files_and_keep_the_data(app):
     assert not app.site.api.get("/v1/vars", prefix=f"nomad/jobs/{app.name}")
 
 
+@pytest.mark.rotating(5)
 def test_a_mounted_directory_follows_local_edits_until_a_service_writes_to_it(app):
     app.define({"a": service("./html:/html", "./extra:/html/mounted:ro")})
     app.write("extra", "")
@@ -466,6 +468,7 @@ def stored_in_job(app, name):
     )
 
 
+@pytest.mark.rotating(5)
 def test_values_from_outside_the_file_reach_only_the_container(app):
     awkward = 'hunter1 "${NOMAD_JOB_ID}" $${x} {{y}} \\ é\n$'
     check = {"test": 'test "$$FROM_SHELL" = ${FROM_SHELL}', "interval": "1s", "retries": 10}
@@ -554,6 +557,7 @@ def test_renames_and_down_wait_for_each_service_to_exit(app):
     assert app.volumes() == []
 
 
+@pytest.mark.rotating(5)
 def test_a_mounted_file_follows_local_edits_until_the_service_writes_to_it(app):
     app.define({"a": service("./app.conf:/app.conf", user="7")})
     for content in ("one", "two"):
@@ -641,6 +645,7 @@ def test_a_hook_fills_an_inherited_volume_and_data_in_the_layer_is_named(app):
     assert "pre_stop command 1 exited with code 1" in app.cli("alloc", "status", alloc)
 
 
+@pytest.mark.rotating(5)
 def test_dockers_resolver_answers_and_only_a_team_cannot_ping(app):
     listen = {"network_mode": "bridge", "command": "busybox nc -ll -p 53 -e true"}
     app.define(

@@ -94,7 +94,8 @@ def test_agent_leaks_are_detected(tmp_path: Path, mutation: str, kind: str) -> N
 @pytest.mark.slow
 @pytest.mark.rotating(12)
 def test_an_agent_that_starts_its_tasks_again_is_detected(tmp_path: Path) -> None:
-    results = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
+    # On a busy machine, the first kill can come before any task has started.
+    results = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=25)
     assert results["survive"].valid is False
     assert "restarted" in results["survive"].summary
 

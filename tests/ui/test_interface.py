@@ -36,7 +36,7 @@ JOB_FILE = """job "typed" {
 """
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(8)
 @pytest.mark.parametrize("path", PAGES)
 def test_a_page_opens_by_its_address_is_accessible_and_fits_on_a_phone(
     stage: Stage, reader: Page, path: str

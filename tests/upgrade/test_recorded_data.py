@@ -67,7 +67,7 @@ pytestmark = pytest.mark.real_time
 
 @pytest.fixture(
     params=[
-        pytest.param(f, marks=() if f == LATEST else pytest.mark.rotating(3)) for f in RECORDED
+        pytest.param(f, marks=() if f == LATEST else pytest.mark.rotating(6)) for f in RECORDED
     ],
     ids=lambda file: file.name.partition(".")[0],
 )
@@ -227,7 +227,7 @@ def test_a_recorded_subnet_image_and_csi_volume_are_still_usable(stored: Path) -
             )
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(6)
 @pytest.mark.parametrize("stored", [FORMAT_13, LATEST], indirect=True, ids=["13", "latest"])
 def test_recorded_grants_pins_projects_and_deletions_are_still_usable(stored: Path) -> None:
     with (

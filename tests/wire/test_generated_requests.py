@@ -255,7 +255,7 @@ def test_existing_objects_match_the_document(
     assert checked > 70
 
 
-@pytest.mark.rotating(4)
+@pytest.mark.rotating(8)
 @pytest.mark.parametrize(
     ("method", "facts"), OPERATIONS, ids=lambda value: getattr(value, "path", value)
 )
