@@ -31,6 +31,9 @@ MAX_STREAMS = 500
 IDLE_S = 10.0
 """How long a TCP connection may stay idle or leave a response unread."""
 _MAX_DATAGRAM = 65_535
+_MAX_CACHED = 2048
+_MAX_CACHED_QUERY_BYTES = 512
+_ID_BYTES = 2
 
 
 class _Origin(NamedTuple):
@@ -66,7 +69,10 @@ class NameServer:
         self._consul: dict[str | None, ConsulDirectory] = {}
         self._loop = asyncio.get_running_loop()
         self._tasks = tasks
-        self._shuffle = SystemEntropy().shuffle
+        self._entropy = SystemEntropy()
+        self._has_shuffled = False
+        self._cache: dict[tuple[socket.socket, str, bytes], bytes] = {}
+        """Responses for the current table, by listener, sender and query. Both messages lack their IDs."""
         self._table = Table()
         self._callers: dict[str, Resident] = {}
         self._entries: frozenset[str] = frozenset()
@@ -81,6 +87,7 @@ class NameServer:
     def follow(self, table: Table, settings: DnsSettings) -> None:
         """Switch to a new table."""
         self._table = table
+        self._cache.clear()
         # The first resident with an address wins, as in `caller_at`.
         self._callers = {
             address: resident
@@ -109,6 +116,11 @@ class NameServer:
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.create_task(_contain_errors(work), name="dns")
+
+    def _shuffle(self, items: list[Any]) -> None:
+        if len(items) > 1:
+            self._has_shuffled = True
+            self._entropy.shuffle(items)
 
     def _directory(self, caller: Resident | None) -> Directory:
         """The names that exist for a caller. Other namespaces' names do not, so nothing can be probed."""
@@ -175,9 +187,19 @@ class NameServer:
     # -- datagrams --------------------------------------------------------------------------------
 
     def _handle_datagram(self, netns: str, sock: socket.socket, data: bytes, client: Any) -> None:
+        key = (sock, client[0], data[_ID_BYTES:])
+        if cached := self._cache.get(key):
+            _send(sock, data[:_ID_BYTES] + cached, client)
+            return
+        self._has_shuffled = False
         response = self._respond(
             data, _Origin(netns, sock.getsockname()[0], client[0]), stream=False
         )
+        # A name with several addresses gets a new order each time, which spreads its clients.
+        if response and not self._has_shuffled and len(data) <= _MAX_CACHED_QUERY_BYTES:
+            if len(self._cache) >= _MAX_CACHED:
+                self._cache.clear()
+            self._cache[key] = response[_ID_BYTES:]
         if response is not None:
             if response:
                 _send(sock, response, client)

@@ -140,6 +140,14 @@ async def test_records_follow_the_table_across_a_process_replacement(
     assert await world.addresses("db.service.nomad") == ["10.0.0.0"]
 
 
+async def test_repeated_queries_follow_the_table_and_get_several_addresses_in_any_order(world):
+    for count in (0, 1, 2, 1):
+        await world.serve(count)
+        responses = [await world.query("db.service.nomad") for _ in range(40)]
+        first = {str(rrset[0]) for response in responses for rrset in response.answer}
+        assert first == {f"10.0.0.{n}" for n in range(count)}
+
+
 async def test_large_responses_use_tcp(world: World) -> None:
     await world.serve(200)
     assert (await world.query("db.service.nomad")).flags & dns.flags.TC
