@@ -7,6 +7,9 @@ that nothing was processed. No setting turns that off, so these requests get con
 - HAProxy 3 checks the connection to the instance. A unique pool name gives the request a new one.
 - HAProxy 2.6 checks the client's connection, and counts every HTTP/2 stream as reused. So the request enters the routing again
   through an internal listener, as the first request of a new connection.
+
+Reusing the instance's connection behind that listener would be two thirds faster. However, servers such as uWSGI close each
+connection without announcing it, so about one POST in 150 would then get a 502 although nothing had failed.
 """
 
 from collections.abc import Iterator
