@@ -322,7 +322,7 @@ class EvalQueue(Duty):
 
 def _changes_neighbors(snapshot: Snapshot, changes: ChangeSet) -> bool:
     """Whether the changes may satisfy a `with_job` or `without_job` constraint."""
-    has_rules = any(snapshot.rows(JOBS).index_keys("constrains"))
+    has_rules = any(snapshot.tables[JOBS.name].index_keys("constrains"))
     for change in changes.changes:
         before, after = change.before, change.after
         if change.table == "jobs" and _may_lift_neighbor_rules(before, after):
