@@ -178,7 +178,7 @@ def test_a_real_shell_completes_a_command_and_a_job(
         while not agent.requests_to("GET /v1/jobs") and time.monotonic() < end:
             terminal.settle()
         assert [query for query, _ in agent.requests_to("GET /v1/jobs")][:1] == [
-            {"prefix": NAME, "namespace": "x"}
+            {"prefix": NAME, "namespace": "x", "per_page": "2"}
         ], terminal.raw
         terminal.type("exit\r")
         terminal.close()
