@@ -15,6 +15,7 @@ import pytest
 from playwright.sync_api import expect
 
 from nomadpy.api_client.roles import ROLE_POLICIES
+from nomadpy.demo.dockerd import find_or_start
 from tests.support.registry import running_registry
 from tests.support.ui.accessibility import check_appearance
 from tests.support.ui.form_cases import CASES, EXISTS, MINE, Target, read_state
@@ -48,6 +49,7 @@ def for_each_form(test):
         pytest.mark.real_time,
         pytest.mark.slow,
         pytest.mark.rotating(11),
+        pytest.mark.usefixtures("docker"),
     ):
         test = mark(test)
     return test
@@ -71,6 +73,15 @@ def test_only_the_shared_form_submits_input():
         "pages/network/index.tsx",
         "pages/sign-in/index.tsx",
     }
+
+
+@pytest.fixture(scope="module")
+def docker(tmp_path_factory):
+    """The application forms deploy containers, so the stage's agent needs Docker."""
+    daemon = find_or_start(tmp_path_factory.mktemp("docker"))
+    with contextlib.closing(daemon), pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DOCKER_HOST", daemon.endpoint)
+        yield
 
 
 @pytest.fixture(scope="module")
