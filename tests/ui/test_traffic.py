@@ -39,6 +39,14 @@ def add_failed_release(route):
     route.fulfill(response=response, json=body)
 
 
+def add_stuck_requests(route):
+    response = route.fetch()
+    body = response.json()
+    stuck = {"Method": "POST", "Path": "/checkout", "Requests": 7, "LongestSeconds": 42}
+    body["Services"][0] |= {"Stuck": 7, "StuckPaths": [stuck]}
+    route.fulfill(response=response, json=body)
+
+
 def test_the_command_the_page_and_the_alert_lead_to_the_cause(tmp_path):
     with compose_site() as site, sync_playwright() as driver:
         app = App(site, tmp_path / "notes")
@@ -84,12 +92,14 @@ def test_the_command_the_page_and_the_alert_lead_to_the_cause(tmp_path):
             "Requests through proxy fail, and this service changed last"
         )
         page.route("**/ui/api/**", add_failed_release)
+        page.route("**/v1/ingress/traffic?*", add_stuck_requests)
         page.set_viewport_size({"width": 1280, "height": 800})
         page.reload()
         releases = page.get_by_label("Table of releases")
         expect(releases).to_contain_text(FAILURE)
         changes = releases.get_by_role("columnheader", name="Changes")
         assert changes.bounding_box()["width"] > releases.bounding_box()["width"] / 2
+        expect(page.get_by_role("row", name="POST /checkout 7 42 s")).to_be_visible()
         check_appearance(page, "application-behind-a-proxy")
 
         page.get_by_role("link", name=BROKEN).first.click()
