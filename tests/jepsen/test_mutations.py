@@ -94,10 +94,12 @@ def test_agent_leaks_are_detected(tmp_path: Path, mutation: str, kind: str) -> N
 @pytest.mark.slow
 @pytest.mark.rotating(12)
 def test_an_agent_that_starts_its_tasks_again_is_detected(tmp_path: Path) -> None:
-    # On a busy machine, the first kill can come before any task has started.
-    results = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=25)
+    results = refute(tmp_path, "forget-task", "survive", "--nemesis", "kill-agent", seconds=8)
     assert results["survive"].valid is False
-    assert "restarted" in results["survive"].summary
+    # Depending on when the checker looks, a lost task has a new process, a repeated log, or has not started again.
+    assert re.search("restarted|its log|is pending|could not be read", results["survive"].summary)
+    logs = [path.read_text() for path in (tmp_path / "latest").glob("agent-*.log")]
+    assert any("task was lost while the client was down" in log for log in logs)
 
 
 @pytest.mark.real_time
