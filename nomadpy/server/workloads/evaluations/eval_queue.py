@@ -324,7 +324,8 @@ def _changes_neighbors(snapshot: Snapshot, changes: ChangeSet) -> bool:
     """Whether the changes may satisfy a `with_job` or `without_job` constraint."""
     has_rules = any(snapshot.tables[JOBS.name].index_keys("constrains"))
     for change in changes.changes:
-        before, after = change.before, change.after
+        before = change.before
+        after = change.after
         if change.table == "jobs" and _may_lift_neighbor_rules(before, after):
             return True
         if has_rules and change.table == "allocs" and after and after.job:

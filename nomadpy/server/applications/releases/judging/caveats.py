@@ -19,7 +19,8 @@ def blind_spots(
 ) -> Iterator[str]:
     """Yield a sentence for each kind of request that the observations show nothing about."""
     # Only the URL of a published port has a port number. Its proxy relays bytes, and never sees a status.
-    if ports := [str(port) for url in checked_urls if (port := urlsplit(url).port)]:
+    ports = [str(parts.port) for parts in map(urlsplit, checked_urls) if parts.port]
+    if ports:
         subject = "ports" if len(ports) > 1 else "port"
         yield (
             f"On published {subject} {', '.join(ports)}, only the front page was checked. "
