@@ -8,6 +8,7 @@ from nomadpy.feature_state.releases.releases import newest
 from nomadpy.models.calls import JobEvaluate
 from nomadpy.models.jobs.service import UNVERIFIED
 from nomadpy.rpc.methods import deployments, jobs
+from nomadpy.server.applications.releases.observing import observer
 from nomadpy.server.applications.releases.pages import moved_urls
 from tests.support.server.release_site import config_of, site, web
 from tests.support.server.release_world import service
@@ -46,6 +47,15 @@ async def test_a_broken_page_stops_a_release_before_any_visitor_sees_it(kind, te
         assert not served_by(running, 2)
         assert running.running() == {"web": [1, 1]}
         assert running.fewest_serving == 2
+
+
+@pytest.mark.parametrize(("kind", "verdict"), [("good", "pass"), ("5xx", "fail")])
+async def test_a_worker_that_serves_a_page_finishes_its_trial(monkeypatch, kind, verdict):
+    # The simulated node has no cluster network, in which a service needs no declared port.
+    monkeypatch.setattr(observer, "workers_among", lambda jobs: {job.id for job in jobs})
+    async with site() as running:
+        await serving(running, web(1))
+        assert (await running.up(web(2, kind), until="done")).verdict == verdict
 
 
 @pytest.mark.parametrize("kind", ["one-path", "one-path-4xx"])

@@ -77,7 +77,7 @@ class Observer:
         jobs = stack_jobs(state, release.namespace, release.stack)
         unfinished = {step.job_id for step in release.steps if step.state != "ready"}
         # While a service updates, errors can come from a restart, or from old code on a new schema. A worker can take hours to stop.
-        if unfinished and unfinished - workers_among(jobs):
+        if unfinished and unfinished - _unchecked_workers(row, jobs):
             return await self._observe_trials(row, jobs) if row.trials else None
         interval_s = max(_INTERVAL_S, watch_s_of(jobs) / _WATCH_ROUNDS) / (2 if is_in_doubt else 1)
         if not (row.has_evidence_to_watch and self._is_due(release.phase, interval_s)):
@@ -116,7 +116,7 @@ class Observer:
         """Check the instances that wait for requests, or else the oldest new one."""
         state, now_ns = self._core.snapshot(), self._core.clock.now_ns()
         routes = self._nodes.routes(jobs)
-        trials, workers = trials_of(row), workers_among(jobs)
+        trials, workers = trials_of(row), _unchecked_workers(row, jobs)
         changes = [
             step
             for step in row.release.services
@@ -336,3 +336,9 @@ class Observer:
         if any(alloc.job_id not in routed for alloc in retired):
             await asyncio.sleep(_PROXY_UPDATE_S)
         self._cursor_ns = 0
+
+
+def _unchecked_workers(row: StoredRelease, jobs: Sequence[Job]) -> set[str]:
+    """Leave out the workers on trial. One that serves a page on an undeclared port waits for its check, like any service."""
+    on_trial = {job_id for job_id, trial in row.trials.items() if trial.state != "passed"}
+    return workers_among(jobs) - on_trial
