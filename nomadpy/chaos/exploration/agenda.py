@@ -60,6 +60,7 @@ class Agenda:
         self._heap: list[tuple[int, int, Trial]] = []
         self._numbers: dict[Trial, int] = {}
         self._combinations_s = 0.0
+        self._started_s = 0.0
         self.unlikely: set[Trial] = set()
 
     def __len__(self) -> int:
@@ -76,12 +77,16 @@ class Agenda:
         """Remove and return the most likely trial."""
         return heapq.heappop(self._heap)[-1]
 
+    def start(self, now_s: float) -> None:
+        """Start the time limit."""
+        self._started_s = now_s
+
     def charge(self, duration_s: float) -> None:
         """Count an attempt at a combination."""
         self._combinations_s += duration_s
 
-    def has_time(self, elapsed_s: float, *, is_basic: bool) -> bool:
+    def has_time(self, now_s: float, *, is_basic: bool) -> bool:
         """Return whether a trial may start. is_basic: whether it is a single failure of a usual call."""
         if self._limit_s:
-            return elapsed_s <= self._limit_s
+            return now_s - self._started_s <= self._limit_s
         return is_basic or self._combinations_s <= COMBINATIONS_S

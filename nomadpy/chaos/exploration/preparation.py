@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from nomadpy.api_client.errors import CliError
 from nomadpy.chaos.application import DeployedApplication
 from nomadpy.chaos.exploration.execution.preview import Preview
-from nomadpy.chaos.exploration.explorer import Explorer, Scope
+from nomadpy.chaos.exploration.explorer import Explorer
 from nomadpy.chaos.exploration.requests import Request, requests_of
+from nomadpy.chaos.exploration.scope import Scope
 from nomadpy.chaos.preparation import Options, plan_requests
 from nomadpy.chaos.probes import is_request, parse_request
 from nomadpy.chaos.services import Services

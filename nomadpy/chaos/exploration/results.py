@@ -59,6 +59,10 @@ class Exploration:
         steps = (step for step in recording.varying if step not in recording.misses)
         self.omissions += [Omission(name, str(step), (), reason) for step in steps]
 
+    def usual_recordings(self) -> list[Recording]:
+        """Return the recording of each request on its own."""
+        return [recording for recording in self.recordings.values() if not recording.prelude]
+
     def is_basic(self, trial: Trial) -> bool:
         """Return whether a trial is a single failure of a call that its request always makes. A verdict needs all of those."""
         if trial.then or trial.resends or trial.is_overlap:

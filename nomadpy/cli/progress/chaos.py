@@ -171,7 +171,7 @@ def watched_exploration(explorer: Explorer, *, color: bool) -> Iterator[None]:
 
     def status() -> str:
         minutes, seconds = divmod(int(SystemClock().monotonic() - started_s), 60)
-        return one_line(f"{minutes}:{seconds:02}  {explorer.activity}")
+        return one_line(f"{minutes}:{seconds:02}  {explorer.progress.activity}")
 
     def lines(_width: int) -> list[Line]:
         return [] if is_over.is_set() else [[Span(status(), "bold")]]
@@ -184,10 +184,10 @@ def watched_exploration(explorer: Explorer, *, color: bool) -> Iterator[None]:
         if is_terminal(sys.stderr):
             block = LiveBlock(lines, color=color, stream=sys.stderr)
             cleanup.enter_context(contextlib.closing(block))
-            explorer.report = block.above
+            explorer.progress.report = block.above
         else:
             threading.Thread(target=print_periodically, name="progress", daemon=True).start()
-            explorer.report = warn
+            explorer.progress.report = warn
         cleanup.callback(is_over.set)
         yield
 

@@ -8,10 +8,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from nomadpy.api_client.errors import CliError
-from nomadpy.chaos.exploration import agenda, explorer, judge, report
+from nomadpy.chaos.exploration import agenda, explorer, judge, replayer, report, search
 from nomadpy.chaos.exploration.attempts import Attempt, Recording
 from nomadpy.chaos.exploration.calls import Call, Sighting, steps_of
+from nomadpy.chaos.exploration.execution import attempter, deployment, injector
 from nomadpy.chaos.exploration.requests import Request
+from nomadpy.chaos.exploration.scope import Scope
 from nomadpy.faults.relay.messages import Exchange
 
 PRINT = Call("web", "printer", "POST /print")
@@ -107,17 +109,21 @@ def explore(monkeypatch):
     """Return a function that explores a model, and returns the exit code, the accused failures and the exploration."""
     relays = AsyncMock(losses=0, close=Mock(), attach=AsyncMock(return_value=set()))
     relays.listeners.return_value = []
-    monkeypatch.setattr(explorer, "Relays", lambda _: relays)
+    monkeypatch.setattr(deployment, "Relays", lambda _: relays)
     monkeypatch.setattr(
         asyncio, "to_thread", AsyncMock(side_effect=lambda call, *args: call(*args))
     )
-    for module in (explorer, judge):
+    for module in (attempter, deployment, injector, judge, replayer, search):
         monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
 
     async def run(model, *replays, ledger=None, time_limit_s=0):
-        for part in ("Recorder", "Runner", "Recovery"):
-            monkeypatch.setattr(explorer, part, lambda *_: model)
-        scope = explorer.Scope(
+        for module, part in (
+            (deployment, "Recorder"),
+            (deployment, "Recovery"),
+            (attempter, "Runner"),
+        ):
+            monkeypatch.setattr(module, part, lambda *_: model)
+        scope = Scope(
             requests=[Request("POST /reserve", None)],
             settings=SimpleNamespace(
                 ledger=ledger, invariant=None if ledger else model, recovery_timeout_s=RECOVERY_S
