@@ -5,15 +5,9 @@ from dataclasses import dataclass, field
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.chaos.exploration import combinations
-from nomadpy.chaos.exploration.attempts import (
-    Recording,
-)
+from nomadpy.chaos.exploration.attempts import Recording
 from nomadpy.chaos.exploration.scope import Scope
-from nomadpy.chaos.exploration.trials import (
-    Omission,
-    Trial,
-    plan_trials,
-)
+from nomadpy.chaos.exploration.trials import Omission, Trial, plan_trials
 from nomadpy.models.faults import VOLUME_FULL
 
 MAX_TRIALS = 5000

@@ -7,10 +7,7 @@ from nomadpy.chaos.exploration import replays
 from nomadpy.chaos.exploration.execution.deployment import Deployment
 from nomadpy.chaos.exploration.execution.injector import Injector
 from nomadpy.chaos.exploration.scope import MAX_ATTEMPTS
-from nomadpy.chaos.exploration.trials import (
-    AND,
-    Trial,
-)
+from nomadpy.chaos.exploration.trials import AND, Trial
 from nomadpy.runtime.clock import SystemClock
 
 _CLOCK = SystemClock()

@@ -6,21 +6,14 @@ from collections.abc import Hashable, Sequence
 
 from nomadpy.chaos.exploration import combinations
 from nomadpy.chaos.exploration.agenda import OUT_OF_TIME
-from nomadpy.chaos.exploration.attempts import (
-    HANG,
-    STUCK,
-    Attempt,
-)
+from nomadpy.chaos.exploration.attempts import HANG, STUCK, Attempt
 from nomadpy.chaos.exploration.execution.attempter import Attempter
 from nomadpy.chaos.exploration.execution.deployment import Deployment
 from nomadpy.chaos.exploration.execution.injector import Injector
 from nomadpy.chaos.exploration.execution.unmasker import Unmasker
 from nomadpy.chaos.exploration.planning import plan_search
 from nomadpy.chaos.exploration.scope import MAX_ATTEMPTS
-from nomadpy.chaos.exploration.trials import (
-    RESEND,
-    Trial,
-)
+from nomadpy.chaos.exploration.trials import RESEND, Trial
 from nomadpy.faults.relay.messages import NO_REPLY
 from nomadpy.runtime.clock import SystemClock
 

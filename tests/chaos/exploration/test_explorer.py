@@ -430,3 +430,30 @@ async def test_a_slow_recovery_within_the_timeout_is_handled(explore):
     status, _, exploration = await explore(Pooled(*RESETS, size=1, outage_s=RECOVERY_S - 1))
     assert (status, report.as_json(exploration)["Notes"]) == (0, [])
     assert "?" not in report.coverage_rows(exploration)[0][2]
+
+
+async def test_writes_that_went_with_a_replaced_preview_are_not_called_lost(explore):
+    class Wedged(Model):
+        """After a 503, only a new preview works again."""
+
+        def redeploy(self):
+            super().redeploy()
+            self.is_wedged = False
+
+        def fail(self, failure):
+            self.is_wedged |= failure == "503"
+
+        async def send(self, request, attempt):
+            await super().send(request, attempt)
+            attempt.acknowledged.add(self.sent[-1])
+
+        async def stored(self):
+            return self.sent
+
+        async def find_stuck(self, *_, **__):
+            return "web" if self.is_wedged else None
+
+    model = Wedged()
+    _, _, exploration = await explore(model, ledger=model)
+    kinds = [symptom.kind for finding in exploration.findings() for symptom in finding.symptoms]
+    assert (kinds, exploration.damage) == (["no-recovery"], [])

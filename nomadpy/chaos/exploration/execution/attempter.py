@@ -15,11 +15,7 @@ from nomadpy.chaos.exploration.attempts import (
 )
 from nomadpy.chaos.exploration.execution.deployment import Deployment
 from nomadpy.chaos.exploration.execution.runner import Runner
-from nomadpy.chaos.exploration.trials import (
-    KILL,
-    KILL_BEFORE,
-    Trial,
-)
+from nomadpy.chaos.exploration.trials import KILL, KILL_BEFORE, Trial
 from nomadpy.models.faults import VOLUME_FULL
 from nomadpy.runtime.clock import SystemClock
 
@@ -54,46 +50,36 @@ class Attempter:
         idle_s: how long the data gets to become consistent before the next request, or 0 to skip that check.
         is_cold: whether the other requests have not all been sent yet, so that the data may be incomplete.
         """
+        deployment = self._deployment
         exploration = self._exploration
-        recording = exploration.recordings[trial.request]
+        judge = deployment.judge
         started_s = _CLOCK.monotonic()
-        is_patient = is_evidence or self._deployment.judge.needs_quiet
-        was_masked = self._deployment.judge.is_masked and not self._deployment.judge.may_hide_kinds
-        losses = self._deployment.relays.losses
-        attempt = await self._runner.run(
-            recording, trial, is_patient=is_patient, is_evidence=is_evidence
-        )
-        has_lost_relay = self._deployment.relays.losses > losses
-        if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
-            await asyncio.sleep(_POLL_S)
-            await self._deployment.await_start()
-        elif has_lost_relay:
-            # A relay that ends takes its connections with it, which is a second fault, unless a crash ended it.
-            await asyncio.sleep(self._deployment.scope.settle_s)
-            attempt.is_injected &= await self._deployment.note_crashes(attempt)
+        is_patient = is_evidence or judge.needs_quiet
+        was_masked = judge.is_masked and not judge.may_hide_kinds
+        attempt = await self._apply(trial, is_patient=is_patient, is_evidence=is_evidence)
         stale = None
         if idle_s and attempt.is_injected and not (trial.is_repeated or is_cold):
             # The checks must not meet the failure.
-            await self._deployment.relays.begin()
-            stale = await self._deployment.judge.await_consistency(attempt, idle_s)
-        usual = exploration.recordings[recording.request.name]
+            await deployment.relays.begin()
+            stale = await judge.await_consistency(attempt, idle_s)
+        usual = exploration.recordings[exploration.recordings[trial.request].request.name]
         is_prompt = await self._recover(usual, attempt, is_patient=is_patient or bool(stale))
-        if is_cold:
-            await self._send_others(usual, attempt)
-        elif stale and is_prompt and await self._is_repaired_by_requests(usual, attempt):
-            attempt.stale = stale
-        if is_evidence and (exploration.is_replay or exploration.has_crashes):
-            await asyncio.sleep(self._deployment.scope.settle_s)
-        await asyncio.gather(
-            self._deployment.judge.observe(attempt), self._deployment.note_crashes(attempt)
-        )
+        # If the recovery replaced the preview, the attempt has been judged, and its data is gone.
+        if judge is deployment.judge:
+            if is_cold:
+                await self._send_others(usual, attempt)
+            elif stale and is_prompt and await self._is_repaired_by_requests(usual, attempt):
+                attempt.stale = stale
+            if is_evidence and (exploration.is_replay or exploration.has_crashes):
+                await asyncio.sleep(deployment.scope.settle_s)
+            await asyncio.gather(judge.observe(attempt), deployment.note_crashes(attempt))
         self._drop_known_symptoms(trial, attempt)
-        self._deployment.last_attempt_s = _CLOCK.monotonic()
+        deployment.last_attempt_s = _CLOCK.monotonic()
         if attempt.is_injected:
-            self.last_injection_s = self._deployment.last_attempt_s
+            self.last_injection_s = deployment.last_attempt_s
             self.latest[trial] = attempt
         if not exploration.is_basic(trial):
-            self._agenda.charge(self._deployment.last_attempt_s - started_s)
+            self._agenda.charge(deployment.last_attempt_s - started_s)
         exploration.attempts.append(attempt)
         exploration.masked_attempts += was_masked
         return attempt
@@ -103,6 +89,23 @@ class Attempter:
         attempt = self.latest.get(trial)
         symptoms = [*attempt.symptoms, *self._deployment.judge.symptoms(attempt)] if attempt else []
         return any(not symptom.subject and symptom.kind != STUCK for symptom in symptoms)
+
+    async def _apply(self, trial: Trial, *, is_patient: bool, is_evidence: bool) -> Attempt:
+        """Send the trial's requests with its failure, and wait for the services that this stopped."""
+        deployment = self._deployment
+        recording = self._exploration.recordings[trial.request]
+        losses = deployment.relays.losses
+        attempt = await self._runner.run(
+            recording, trial, is_patient=is_patient, is_evidence=is_evidence
+        )
+        if trial.failure in (KILL, KILL_BEFORE, VOLUME_FULL):
+            await asyncio.sleep(_POLL_S)
+            await deployment.await_start()
+        elif deployment.relays.losses > losses:
+            # A relay that ends takes its connections with it, which is a second fault, unless a crash ended it.
+            await asyncio.sleep(deployment.scope.settle_s)
+            attempt.is_injected &= await deployment.note_crashes(attempt)
+        return attempt
 
     async def _is_repaired_by_requests(self, recording: Recording, attempt: Attempt) -> bool:
         """The attempt's own request has been sent again by now, but a stale cache may need another one, such as a write."""

@@ -7,13 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from nomadpy.api_client.errors import CliError
 from nomadpy.chaos.exploration.agenda import Agenda
-from nomadpy.chaos.exploration.attempts import (
-    CRASH,
-    VIOLATED,
-    Attempt,
-    Recording,
-    Symptom,
-)
+from nomadpy.chaos.exploration.attempts import CRASH, VIOLATED, Attempt, Recording, Symptom
 from nomadpy.chaos.exploration.execution.preview import Preview
 from nomadpy.chaos.exploration.execution.recorder import Recorder
 from nomadpy.chaos.exploration.execution.recovery import Recovery
@@ -23,10 +17,7 @@ from nomadpy.chaos.exploration.judge import Judge
 from nomadpy.chaos.exploration.requests import Request
 from nomadpy.chaos.exploration.results import Exploration
 from nomadpy.chaos.exploration.scope import Progress, Scope
-from nomadpy.chaos.exploration.trials import (
-    KILL,
-    KILL_BEFORE,
-)
+from nomadpy.chaos.exploration.trials import KILL, KILL_BEFORE
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.printable import counted
 

@@ -2,17 +2,13 @@
 
 from collections.abc import Hashable
 
-from nomadpy.chaos.exploration.attempts import (
-    Attempt,
-)
+from nomadpy.chaos.exploration.attempts import Attempt
 from nomadpy.chaos.exploration.calls import Call
 from nomadpy.chaos.exploration.execution.attempter import Attempter
 from nomadpy.chaos.exploration.execution.deployment import Deployment
 from nomadpy.chaos.exploration.execution.unmasker import Unmasker
 from nomadpy.chaos.exploration.scope import MAX_ATTEMPTS
-from nomadpy.chaos.exploration.trials import (
-    Trial,
-)
+from nomadpy.chaos.exploration.trials import Trial
 from nomadpy.chaos.exploration.violations import shape_of
 from nomadpy.runtime.clock import SystemClock
 

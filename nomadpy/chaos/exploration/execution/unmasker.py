@@ -2,15 +2,11 @@
 
 import asyncio
 
-from nomadpy.chaos.exploration.attempts import (
-    Attempt,
-)
+from nomadpy.chaos.exploration.attempts import Attempt
 from nomadpy.chaos.exploration.execution.attempter import Attempter
 from nomadpy.chaos.exploration.execution.deployment import Deployment
 from nomadpy.chaos.exploration.trends import Change
-from nomadpy.chaos.exploration.trials import (
-    Trial,
-)
+from nomadpy.chaos.exploration.trials import Trial
 
 
 class Unmasker:
