@@ -23,6 +23,8 @@ RECORDINGS = 3
 MAX_PRELUDES = 8
 """A request is recorded after each of this many others."""
 _WARM_UP = 3
+_TOLERATED_FAILURES = 2
+"""In one recording. On a busy node, a request can run into its own timeouts."""
 _RETRY_S = 0.25
 _CLOCK = SystemClock()
 
@@ -96,15 +98,23 @@ class Recorder:
 
     async def _record(self, recording: Recording, baseline: Attempt, quiet_s: float) -> Recording:
         sender = self._sender
-        windows = []
+        windows: list[list[Sighting]] = []
         sender.select(recording)
-        for _ in range(RECORDINGS):
+        failures = 0
+        while len(windows) < RECORDINGS:
             if recording.prelude:
                 await sender.send(recording.prelude, baseline)
                 await asyncio.sleep(QUIET_S)
             started_s = _CLOCK.monotonic()
             if failure := await self._send(recording.request, baseline):
-                raise CliError(f"{recording.name} failed without any fault ({failure}).")
+                failures += 1
+                if failures > _TOLERATED_FAILURES:
+                    raise CliError(
+                        f"{recording.name} failed {failures} times without any fault ({failure}). "
+                        "On overloaded nodes, its own timeouts can fail it."
+                    )
+                await sender.await_quiet(quiet_s, sender.timeout_s)
+                continue
             recording.response_s = max(recording.response_s, _CLOCK.monotonic() - started_s)
             last_s = await sender.await_quiet(quiet_s, sender.timeout_s)
             recording.work_s = max(recording.work_s, last_s - started_s)
