@@ -305,12 +305,14 @@ _EXPECTED_GROWTH = {
         "GET /v1/usage/waste",
     ),
     "It checks every node, and reports a few": (
+        "cluster status",
         "doctor",
         "eval explain {eval}",
         "job explain job-1",
         "GET /v1/evaluation/{eval}/explain",
         "GET /v1/job/{job}/explain",
     ),
+    "It tries to move each allocation, up to a limit, and proposes a few moves": ("rebalance",),
     "It reads every job on the server, and returns a few": (
         "GET /ui/api/variable-users/app%2Fitem-0",
         "GET /v1/jobs/overview",

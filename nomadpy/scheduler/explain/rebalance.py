@@ -8,6 +8,7 @@ nothing else changes.
 The `pack` goal favors fewer, fuller nodes, and `spread` even utilization. `relieve` takes work off nodes under pressure.
 """
 
+from collections import Counter
 from collections.abc import Container, Iterable
 
 import msgspec
@@ -48,6 +49,8 @@ MIN_GAIN = 0.001
 """The least gain that is worth a restart, for a cluster of one node. One node's part in the score shrinks as a cluster grows."""
 LOOKED_AT = 5_000
 """The maximum number of allocations to try, starting with the emptiest nodes (pack) or the fullest (the others)."""
+FAILURES_PER_GROUP = 20
+"""After this many tries without a move, a group is left alone. Each try reads all of its job's allocations."""
 _ATTEMPTS = 4
 """How often to search, each time without the jobs that the scheduler did not move as proposed."""
 
@@ -217,6 +220,7 @@ class _Search:
         moves: list[Move] = []
         ordered = sorted(self._rows, key=lambda row: (-self._balance.urgency(row), row.node.id))
         examined = 0
+        failures = Counter[tuple[_JobKey, str]]()
         for row in ordered:
             if self._goal == RELIEVE and not self._balance.urgency(row):
                 break
@@ -226,16 +230,19 @@ class _Search:
                 key = (alloc.namespace, alloc.job_id)
                 if key in skipped or self._spent.get(key, 0) >= self._request.max_per_job:
                     continue
+                if failures[key, alloc.task_group] >= FAILURES_PER_GROUP:
+                    continue
                 budget = self._budget(alloc)
                 if budget is not None and not budget.allows(alloc):
                     continue
                 examined += 1
-                move = self._try(alloc, row)
-                if move is not None:
-                    if budget is not None:
-                        budget.take(alloc)
-                    self._spent[key] = self._spent.get(key, 0) + 1
-                    moves.append(move)
+                if (move := self._try(alloc, row)) is None:
+                    failures[key, alloc.task_group] += 1
+                    continue
+                if budget is not None:
+                    budget.take(alloc)
+                self._spent[key] = self._spent.get(key, 0) + 1
+                moves.append(move)
         return moves
 
     def _budget(self, alloc: Allocation) -> Budget | None:

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from nomadpy.models.jobs.job import Availability, EphemeralDisk, Job
 from nomadpy.models.scheduling.what_if import RebalanceRequest, RebalanceResponse
 from nomadpy.scheduler.explain.rebalance import rebalance
+from nomadpy.scheduler.placement.group_placer import GroupPlacer
 from tests.support.scheduler.scheduling_world import (
     World,
     make_group,
@@ -166,3 +167,15 @@ def test_every_move_fits_the_budget_and_improves_the_goal(
     assert len({move.alloc_id for move in result.moves}) == len(result.moves)
     apply_moves(world, result)
     world.check()
+
+
+def test_a_large_job_that_cannot_move_is_not_tried_for_each_allocation(monkeypatch) -> None:
+    world = World()
+    world.add_nodes(make_node("n0"))
+    job = service("large", 10, count=100)
+    world.deploy(job)
+    world.report(*world.live(job))
+    tries = []
+    monkeypatch.setattr(GroupPlacer, "select", lambda *_: tries.append(1))
+    assert not run_rebalance(world).moves
+    assert len(tries) == 20
