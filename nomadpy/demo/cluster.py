@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from nomadpy.demo.client import ApiClient, ApiError, until
-from nomadpy.demo.forked import ForkedNode
+from nomadpy.demo.forked import ForkedNode, can_fork
 from nomadpy.pki.issuing import write_ca, write_certificate
 from nomadpy.runtime.clock import SystemClock
 
@@ -47,7 +47,7 @@ class Daemon:
     def __init__(
         self, name: str, role: str, folder: Path, http: int, rpc: int, *, forked: bool = False
     ) -> None:
-        """With `forked`, start the node by forking this process, which must be single-threaded."""
+        """With `forked`, start the node by forking this process, unless that has other threads."""
         self.name = name
         self.role = role
         self.folder = folder
@@ -72,7 +72,7 @@ class Daemon:
 
     def start(self, *, env: dict[str, str] | None = None) -> None:
         """Start the process, appending to its existing log file."""
-        if self._forked:
+        if self._forked and can_fork():
             self.process = ForkedNode(self.config_file, self.log_file)
             return
         with self.log_file.open("ab") as log:

@@ -23,6 +23,11 @@ def import_daemon() -> None:
     gc.freeze()
 
 
+def can_fork() -> bool:
+    """Return whether this process has only one thread. A fork would inherit the locks that others hold."""
+    return len(list(Path("/proc/self/task").iterdir())) == 1
+
+
 class ForkedNode:
     """A forked node process that implements the subset of subprocess.Popen that clusters use."""
 

@@ -40,7 +40,7 @@ class Demo(NamedTuple):
 def running_demo(*, forked: bool = False) -> Iterator[Demo]:
     """Run the demo for a script. It yields once every job is up, and removes everything on exit.
 
-    `forked` starts the agents faster, but requires that this process has no other threads yet. Raises ApiError, RuntimeError
+    `forked` starts the agents faster if this process has no other threads. Raises ApiError, RuntimeError
     and TimeoutError if the demo does not start.
     """
     with contextlib.ExitStack() as cleanup:

@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.x509.oid import SignatureAlgorithmOID
 
 from nomadpy.pki.certificate_authority import (
     UNREADABLE,
@@ -26,6 +27,14 @@ from nomadpy.runtime.errors import ConfigError, InvalidRequestError
 
 MAX_REQUEST = 16 * 1024
 MAX_NAMES = 64
+_DSA_SIGNATURES = (
+    SignatureAlgorithmOID.DSA_WITH_SHA1,
+    SignatureAlgorithmOID.DSA_WITH_SHA224,
+    SignatureAlgorithmOID.DSA_WITH_SHA256,
+    SignatureAlgorithmOID.DSA_WITH_SHA384,
+    SignatureAlgorithmOID.DSA_WITH_SHA512,
+)
+_ACCEPTED_KEYS = "the key must be EC P-256 to P-521, Ed25519, or RSA of 2048 to 4096 bits"
 
 
 class Names(NamedTuple):
@@ -138,6 +147,9 @@ def key_of_request(csr_pem: bytes) -> PublicKey:
     """
     request = _request(csr_pem)
     try:
+        if request.signature_algorithm_oid in _DSA_SIGNATURES:
+            # Loading such a key is deprecated.
+            raise InvalidRequestError(_ACCEPTED_KEYS)
         holds = request.is_signature_valid
         public = request.public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature) as cause:
@@ -154,9 +166,7 @@ def key_of_request(csr_pem: bytes) -> PublicKey:
         return public
     if isinstance(public, ed25519.Ed25519PublicKey):
         return public
-    raise InvalidRequestError(
-        "the key must be EC P-256 to P-521, Ed25519, or RSA of 2048 to 4096 bits"
-    )
+    raise InvalidRequestError(_ACCEPTED_KEYS)
 
 
 def _request(csr_pem: bytes) -> x509.CertificateSigningRequest:

@@ -25,7 +25,7 @@ from tests.support.oidc_provider import CLIENT, SECRET, Provider, browse
 pytestmark = [
     pytest.mark.real_time,
     pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning"),
+    pytest.mark.filterwarnings("error::authlib.deprecate.AuthlibDeprecationWarning"),
 ]
 
 CALLBACK = "http://localhost:4649/oidc/callback"

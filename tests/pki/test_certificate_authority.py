@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
@@ -423,6 +423,26 @@ def test_invalid_hostname_is_omitted(workload_ca: tuple[bytes, bytes]) -> None:
     assert actual_names.get_values_for_type(x509.DNSName) == ["ok.nomad"]
 
 
+DSA_REQUEST = b"""\
+-----BEGIN CERTIFICATE REQUEST-----
+MIICKzCCAdcCAQAwDDEKMAgGA1UEAwwBeDCCAcAwggE0BgcqhkjOOAQBMIIBJwKB
+gQD7CogkN/Hu4Rlszwv4DlyMnrP4L7pQAkIZpqL4yhnfi/NAuEnfR0dAIEvjDu8D
+q5Sosl9PpfexNedrdUE3bcTVpis+kCLNbBGBwf37OxMifg1Orq4FxbRGOA3+PS56
+7VHQz7+sDl9QXdv0N4DDuTYPHtlEroDQtaM0ITYPLlEdoQIdAKHyIuugE6KCgkBH
+DPgBM+RzG0o9Fn5vNGh3ezMCgYEAkepn/qlC2uPAOSdOc1nunkjIW/AvFly3m2IP
+J1NqN1ypeEoSckU0HghIFpJ/OrbChVBr/JYvSivcjkKtf1K/Hs/b/iPfjNJF3Lwb
+YSOKcld4QqTjyHxnT0l6B0FkmDQ4bIPV1jglE5iofmyeZp4E9wtmgusTWPYGZYAV
+Moa7AjwDgYUAAoGBAKuJlTJeGu9yC7yzXYl44rxaL46GbJzAyRfqFhRpmjAyFtwx
+oxiNEOeE/+0cOJs9W6aq8ltCXms5Tr7De2MFfF3AgdaIdMx6WyLvZevtHjoc8rtR
+qRz4tuXbDEnBjiZr8xE4UdyLBlbYauKaKAoeUUE1++cSIXCB3/GwzJAAndE7oAAw
+CwYJYIZIAWUDBAMCA0EAMD4CHQCXPCHhGrq3Lsn5aNEnoSGYeOSV9COjQ4O5gf7I
+Ah0AhvbMsuxJwcUY2rGYkn6U+MeMPNksAvKjG8kgQQ==
+-----END CERTIFICATE REQUEST-----
+"""
+"""From `openssl req -newkey dsa:PARAMETERS`, because cryptography deprecates DSA."""
+
+
+@pytest.mark.filterwarnings("error::cryptography.utils.CryptographyDeprecationWarning")
 @pytest.mark.parametrize(
     "request_pem",
     [
@@ -432,7 +452,7 @@ def test_invalid_hostname_is_omitted(workload_ca: tuple[bytes, bytes]) -> None:
         b"x" * 100_000,
         csr(ec.generate_private_key(ec.SECP192R1())),
         csr(rsa.generate_private_key(public_exponent=65537, key_size=1024)),
-        csr(dsa.generate_private_key(2048)),
+        DSA_REQUEST,
     ],
     ids=["empty", "junk", "bad der", "long", "weak curve", "weak rsa", "dsa"],
 )

@@ -13,7 +13,7 @@ from typing import Any
 import flask
 import werkzeug.serving
 from authlib.integrations.flask_oauth2 import AuthorizationServer, ResourceProtector
-from authlib.oauth2.rfc6749 import grants
+from authlib.oauth2.rfc6749 import AuthorizationSessionMixin, grants
 from authlib.oauth2.rfc6749.models import ClientMixin, TokenMixin
 from authlib.oauth2.rfc6750 import BearerTokenValidator
 from authlib.oauth2.rfc7523 import JWTBearerClientAssertion
@@ -77,6 +77,11 @@ class Code(SimpleNamespace, AuthorizationCodeMixin):
         return None
 
 
+class Session(SimpleNamespace, AuthorizationSessionMixin):
+    def get_user(self) -> str:
+        return self.user
+
+
 class Access(SimpleNamespace, TokenMixin):
     def is_expired(self) -> bool:
         return False
@@ -86,6 +91,11 @@ class Access(SimpleNamespace, TokenMixin):
 
     def get_scope(self) -> str:
         return self.scope
+
+
+class RequiredCodeChallenge(CodeChallenge):
+    def is_code_challenge_required(self, request: Any) -> bool:
+        return True
 
 
 class Provider:
@@ -111,10 +121,10 @@ class Provider:
 
     def app(self) -> flask.Flask:
         app = flask.Flask("provider")
-        server = AuthorizationServer(
+        server = _server_of(self)(
             app, query_client=lambda _: Client(self.auth), save_token=self._save_token
         )
-        server.register_grant(_grant_of(self), [_id_tokens_of(self), CodeChallenge(required=True)])
+        server.register_grant(_grant_of(self), [_id_tokens_of(self), RequiredCodeChallenge()])
         server.register_client_auth_method("client_assertion_jwt", _assertions_of(self))
         protector = ResourceProtector()
         protector.register_token_validator(_tokens_of(self))
@@ -140,7 +150,7 @@ class Provider:
             if flask.request.method == "GET":
                 return '<form method="post"><input name="user"></form>'
             user = flask.request.form["user"]
-            grant = server.get_consent_grant(end_user=user)
+            grant = server.get_consent_grant(session=Session(user=user))
             grant_user = user if user in self.users else None
             return server.create_authorization_response(grant=grant, grant_user=grant_user)
 
@@ -202,6 +212,14 @@ class Provider:
             thread.join()
 
 
+def _server_of(provider: Provider) -> type[AuthorizationServer]:
+    class Server(AuthorizationServer):
+        def resolve_jwks(self) -> RSAKey:
+            return provider.key
+
+    return Server
+
+
 def _grant_of(provider: Provider) -> type[grants.AuthorizationCodeGrant]:
     class Grant(grants.AuthorizationCodeGrant):
         TOKEN_ENDPOINT_AUTH_METHODS = [  # noqa: RUF012
@@ -240,9 +258,6 @@ def _id_tokens_of(provider: Provider) -> OpenIDCode:
         def exists_nonce(self, nonce: str, request: Any) -> bool:
             return any(code.nonce == nonce for code in provider.codes.values())
 
-        def resolve_client_private_key(self, client: Any) -> Any:
-            return provider.key
-
         def get_encode_header(self, client: Any) -> dict[str, Any]:
             return {"alg": "RS256", "kid": provider.key.kid}
 
@@ -251,7 +266,7 @@ def _id_tokens_of(provider: Provider) -> OpenIDCode:
             issued_s = now_s + min(provider.lifetime_s, 0) - 1
             return {"iss": provider.issuer, "iat": issued_s, "exp": now_s + provider.lifetime_s}
 
-        def generate_user_info(self, user: str, scope: str) -> dict[str, Any]:
+        def generate_user_info(self, user: str, scope: str, claims: Any = None) -> dict[str, Any]:
             return {"sub": user}
 
     return IdTokens(require_nonce=True)
@@ -269,7 +284,7 @@ def _assertions_of(provider: Provider) -> JWTBearerClientAssertion:
             self.used.add(jti)
             return new
 
-        def resolve_client_public_key(self, client: Any) -> Any:
+        def resolve_client_jwks(self, client: Any) -> Any:
             return provider.client_keys
 
     return Assertions()

@@ -179,7 +179,6 @@ def test_task_logs_and_exec_work(stage: Stage, page: Page) -> None:
     expect(page.locator(".xterm")).to_contain_text("hello world")
 
 
-@pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
 def test_sign_in_with_an_identity_provider(stage: Stage, anonymous_page: Page) -> None:
     provider = Provider()
     provider.users = {"alice": {"groups": []}}
