@@ -386,6 +386,7 @@ def test_a_connection_is_checked(stage, page):
     page.get_by_label("Source").fill("caller")
     click(page, "Check")
     page.get_by_role("heading", name="Blocked: default/caller").wait_for()
+    expect(page.get_by_role("main")).not_to_contain_text("`")
     check_appearance(page, "network")
 
 

@@ -12,6 +12,7 @@ import { NAMESPACE, ResourceList } from "../../components/resource-list.tsx";
 import { Loaded } from "../../components/states.tsx";
 import { Status } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";
+import { WithCode } from "../../components/with-code.tsx";
 import { NO_RUNS } from "../../filter.ts";
 import { sentence } from "../../format.ts";
 import { nodeLink } from "../../router.ts";
@@ -138,7 +139,7 @@ function ConnectionCheck() {
       </form>
       {url.value && !live.data && !live.error && <p class="quiet loading after">Checking…</p>}
       {live.error ? (
-        <p class="failure after" role="alert">{sentence(live.error.message)}</p>
+        <p class="failure after" role="alert"><WithCode text={sentence(live.error.message)} /></p>
       ) : (
         live.data?.Paths.map((route) => (
           <section key={route.Source + route.Destination} class="after">
@@ -147,7 +148,7 @@ function ConnectionCheck() {
               {route.Steps.map((step) => (
                 <li key={step.Name}>
                   <Status status={`${step.Name} ${step.Passed ? "ok" : "blocked"}`} tone={step.Passed ? "good" : "bad"} />
-                  <span class="grow">{step.Detail}</span>
+                  <span class="grow"><WithCode text={step.Detail} /></span>
                 </li>
               ))}
             </ul>
