@@ -1,6 +1,7 @@
 """Keep sessions and their locks when a snapshot is restored. See state/tables/restored_locks.py."""
 
 from nomadpy.feature_state.kv import sessions
+from nomadpy.feature_state.kv.restored_databases import keep_members
 from nomadpy.feature_state.kv.schema import KV, KV_TOMBSTONES, LOCK_DELAYS, SESSIONS
 from nomadpy.state.engine.snapshot import Snapshot
 from nomadpy.state.engine.table import values
@@ -9,8 +10,13 @@ from nomadpy.state.tables.restored_locks import carry_over, copy_root_key
 
 
 def keep_sessions(before: Snapshot, restored: Snapshot) -> Snapshot:
-    """Return `restored` with the sessions, lock delays and locked keys of `before`."""
-    return carry_over(before, restored, _release_sessions, _copy_sessions)
+    """Return `restored` with the sessions, lock delays, locked keys and database members of `before`."""
+    return carry_over(before, restored, _release_sessions, _copy_current)
+
+
+def _copy_current(tx: Transaction, before: Snapshot) -> None:
+    _copy_sessions(tx, before)
+    keep_members(tx, before)
 
 
 def _release_sessions(tx: Transaction, saved: Snapshot) -> None:

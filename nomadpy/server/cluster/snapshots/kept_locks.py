@@ -1,8 +1,9 @@
-"""Tell the operator which locks a restore did not roll back, and which databases had no lock to keep."""
+"""Tell the operator which locks a restore did not roll back, and which databases have to elect a primary."""
 
 import json
 
 from nomadpy.feature_state.kv import sessions
+from nomadpy.feature_state.kv.restored_databases import knows_database
 from nomadpy.feature_state.kv.schema import SESSIONS
 from nomadpy.models.job_owner import owning_database
 from nomadpy.state.engine.snapshot import Snapshot
@@ -16,17 +17,18 @@ Lock = tuple[str, str, str]
 def warning(before: Snapshot, after: Snapshot) -> str:
     """Return the warning for a restore that turned `before` into `after`, or ""."""
     kept = _locked(before) & _locked(after)
-    return "\n".join([*_kept_lines(sorted(kept)), *_database_lines(after, kept)])
+    return "\n".join([*_kept_lines(sorted(kept)), *_database_lines(before, after, kept)])
 
 
-def _database_lines(state: Snapshot, kept: set[Lock]) -> list[str]:
+def _database_lines(before: Snapshot, after: Snapshot, kept: set[Lock]) -> list[str]:
     """Without its lock, Patroni chooses a primary among the members that were in sync when the snapshot was saved."""
     return [
-        f"Database {json.dumps(job.id)} in namespace {job.namespace} has no current primary lock, so a former primary "
-        "can take over without the latest commits. Check its data before applications write to it."
-        for job in state.jobs()
+        f"Database {json.dumps(job.id)} in namespace {job.namespace} elects its primary by the snapshot's record "
+        "of its members. If it has failed over since the snapshot, make sure that all of them are running."
+        for job in after.jobs()
         if (database_id := owning_database(job))
         and not job.stop
+        and not knows_database(before, job.namespace, database_id)
         and (job.namespace, "key", f"service/{database_id}/leader") not in kept
     ]
 

@@ -142,14 +142,52 @@ async def test_the_warning_lists_20_locks_and_escapes_their_names():
         assert lines[21:] == ["  and 3 more"]
 
 
-async def test_a_database_without_a_primary_lock_gets_a_warning():
-    async with running() as world:
-        await world.node()
-        store = KVClient(world)
-        await world.register(job(Meta={"nomadpy_postgres": "web-1"}))
-        primary = await acquire(store, "service/web-1/leader", ttl="60s", behavior="delete")
+async def start_database(world):
+    """Return the store, and the session of the primary "a", whose synchronous replica is "b"."""
+    await world.node()
+    store = KVClient(world)
+    await world.register(job(Meta={"nomadpy_postgres": "web-1"}))
+    for key, value in (("initialize", b"1"), ("config", b"saved"), ("sync", b"a b")):
+        await store.put(f"service/web-1/{key}", value)
+    return store, await acquire(store, "service/web-1/leader", b"a", ttl="60s", behavior="delete")
+
+
+async def test_a_restore_during_a_failover_keeps_the_record_of_who_has_every_commit():
+    async with running(3) as world:
+        store, primary = await start_database(world)
+        await store.put("service/web-1/failover", b"to a")
         snapshot = await save(world)
-        assert "former primary" not in await restore(world, snapshot, warns=True)
         await store.destroy(primary)
+        await world.call(keyring.ROTATE, Write())
+        await store.apply("delete", "service/web-1/failover")
+        await store.put("service/web-1/sync", b"b c")
+        await store.put("service/web-1/config", b"newer")
+
+        assert await restore(world, snapshot) == ""
+
+        assert await store.values("service/", "recurse") == {
+            "service/web-1/config": b"saved",
+            "service/web-1/initialize": b"1",
+            "service/web-1/sync": b"b c",
+        }
+        await world.caught_up()
+        assert len({server.process.store.checksum() for server in world.servers}) == 1
+
+
+async def test_a_restore_leaves_a_database_with_its_current_primary():
+    async with running() as world:
+        store, primary = await start_database(world)
+        snapshot = await save(world)
+        assert "Database" not in await restore(world, snapshot, warns=True)
+        assert await holder(store, "service/web-1/leader") == primary
+
+
+async def test_new_servers_do_not_give_the_lock_to_the_primary_of_the_snapshot():
+    async with running() as world:
+        await start_database(world)
+        snapshot = await save(world)
+    async with running(seed=2) as world:
         warning = await restore(world, snapshot, warns=True)
-        assert warning.startswith('Database "web" in namespace default has no current primary lock')
+        assert warning.startswith('Database "web" in namespace default elects its primary')
+        assert await KVClient(world).get("service/web-1/leader") is None
+        assert await KVClient(world).get("service/web-1/sync") == b"a b"
