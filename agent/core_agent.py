@@ -199,6 +199,7 @@ class CoreAgent:
             unhealthy_check=self.services.unhealthy,
             exhausted_check=self.services.exhausted,
             observers=extensions.observers,
+            before_discard=points.before_discard,
             before_removal=partial(self._before_removal, extensions),
             image_archive=points.image_archive,
             registry_login=points.registry_login,

@@ -42,6 +42,8 @@ class ExtensionPoints(msgspec.Struct):
     on_close: list[Step] = []
 
     hooks: FeatureHooks = msgspec.field(default_factory=FeatureHooks)
+    before_discard: list[Callable[[Allocation, str, list[str]], Coroutine[Any, Any, None]]] = []
+    """Each gets an allocation, a dead task whose container is about to be removed, and the directories with its unsaved data."""
     before_removal: list[Callable[[Allocation, Path], Coroutine[Any, Any, None]]] = []
     """Each gets a terminal allocation and its directory on the host, which is about to be removed."""
     endpoints: list[Callable[[Registry], None]] = []

@@ -4,7 +4,7 @@ The runner manages tasks only through this protocol. All of a driver's persisten
 after an agent restart, `recover(handle)` must be enough to wait for, signal and stop the task.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import IO, Any, Protocol, runtime_checkable
 
@@ -456,6 +456,10 @@ class ListsChanges(Protocol):
 
     async def changed_paths(self, task_id: str) -> list[str]:
         """Return the paths that a task has added or changed outside its mounts. Raises DriverError."""
+        ...
+
+    def export_files(self, task_id: str) -> AsyncGenerator[bytes]:
+        """Yield a running or shelved task's file system, without its mounts, as a tar archive. Raises DriverError."""
         ...
 
 

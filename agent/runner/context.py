@@ -33,6 +33,7 @@ class RunnerContext:
     departing: set once the host is shutting down.
     unhealthy_check: describes a check that is keeping an allocation from becoming healthy, or returns "".
     exhausted_check: describes a check with `fail_deployment` that has used up its retries, or returns "".
+    before_discard: see ExtensionPoints.
     before_removal: gets a terminal allocation and the time it arrived, just before its directory is removed.
     image_archive, registry_login: see NodeImages.archive and NodeImages.login.
     guard_volumes: gets an allocation ID, writable volumes and a callback for task events, and waits until they are safe to mount.
@@ -53,6 +54,7 @@ class RunnerContext:
     departing: asyncio.Event = field(default_factory=asyncio.Event)
     unhealthy_check: Callable[[Allocation], str] = lambda _: ""
     observers: Sequence[TaskObserver] = ()
+    before_discard: Sequence[Callable[[Allocation, str, list[str]], Awaitable[None]]] = ()
     before_removal: Callable[[Allocation, int], Awaitable[None]] | None = None
     exhausted_check: Callable[[Allocation], str] = lambda _: ""
     guard_volumes: Callable[[str, list[str], Callable[[str], None]], Awaitable[None]] | None = None

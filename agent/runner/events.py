@@ -12,6 +12,7 @@ from nomadpy.agent.drivers.base import ExitResult
 from nomadpy.hcl.durations import format_duration
 from nomadpy.models.allocations.allocation import TaskEvent
 from nomadpy.models.allocations.task_failure import CHILD_OOM_DETAIL, TEMPORARY_DETAIL
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT
 from nomadpy.runtime.error_text import without_errno
 from nomadpy.runtime.units import SECOND
 
@@ -21,8 +22,16 @@ WITHIN_POLICY = "Restart within policy"
 
 
 def appended(events: list[TaskEvent] | None, event: TaskEvent) -> list[TaskEvent]:
-    """Return the list with the event appended, keeping the latest MAX_EVENTS."""
-    return [*(events or []), event][-MAX_EVENTS:]
+    """Return the list with the event appended, keeping MAX_EVENTS.
+
+    Those are the latest ones, except that the last report of unsaved data stays, because it is what protects that data.
+    """
+    everything = [*(events or []), event]
+    latest = everything[-MAX_EVENTS:]
+    reports = [row for row in everything if row.type == UNSAVED_DATA_EVENT]
+    if reports and reports[-1] not in latest:
+        latest[0] = reports[-1]
+    return latest
 
 
 def received(now_ns: int) -> TaskEvent:

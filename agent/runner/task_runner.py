@@ -48,6 +48,7 @@ from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation, TaskState
 from nomadpy.models.allocations.health_events import repeats_image_result
 from nomadpy.models.allocations.task_failure import TOLERATE_OOM_KEY
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, unsaved_directories
 from nomadpy.models.jobs.task import Task
 from nomadpy.models.jobs.task_blocks import RestartPolicy
 from nomadpy.models.nodes.stats import TaskResourceUsage
@@ -663,6 +664,11 @@ class TaskRunner:
         return await shelve_task(driver, self.task_id, self._setup.paths)
 
     async def _discard_files(self) -> None:
+        reports = [event for event in self.state.events or () if event.type == UNSAVED_DATA_EVENT]
+        for step in self._context.before_discard if reports else ():
+            await step(
+                self._setup.alloc, self.name, unsaved_directories(reports[-1].display_message)
+            )
         driver = self._context.drivers.get(self._setup.task.driver)
         if not await discard_files(driver, self.task_id, self._setup.paths):
             self.machine.note_kept_files(exist=False)

@@ -8,9 +8,11 @@ import msgspec
 
 from nomadpy.agent.core_agent import CoreAgent
 from nomadpy.agent.csi.mounts import NodeMounts
+from nomadpy.agent.drivers.base import ListsChanges
 from nomadpy.agent.hooks.volume_mounts import uses
 from nomadpy.agent.rpc_registry import Registry
 from nomadpy.agent.runner.alloc_runner import AllocRunner
+from nomadpy.agent.task_env import group_of
 from nomadpy.agent.volumes.backups.cluster_settings import BackupSettings
 from nomadpy.agent.volumes.backups.repository_lock import RepositoryLock
 from nomadpy.agent.volumes.backups.tasks import BackupTasks
@@ -65,6 +67,7 @@ def register(agent: CoreAgent, csi_mounts: NodeMounts) -> VolumeParts:
         points.tasks_after_registration["volume-backups"] = parts.backups.run
     else:
         points.tasks_after_registration["settings"] = partial(settings.run, parts.backups)
+    points.before_discard.append(partial(_keep_container_data, agent, volumes))
     points.before_removal.append(partial(_keep_abandoned_disk, volumes))
     points.on_reply.append(lambda reply: settings.on_heartbeat(reply.settings_index))
     points.node_descriptions.append(partial(_describe, agent, volumes))
@@ -117,6 +120,16 @@ def _new_relay(agent: CoreAgent) -> StorageRelay:
     from nomadpy.agent.volumes.backups.storage_relay import StorageRelay
 
     return StorageRelay(agent.caller, agent.credentials, agent.entropy)
+
+
+async def _keep_container_data(
+    agent: CoreAgent, volumes: HostVolumes, alloc: Allocation, task: str, directories: list[str]
+) -> None:
+    from nomadpy.agent.volumes.container_data import set_aside_if_displaced
+
+    drivers = {row.name: agent.drivers.get(row.driver) for row in group_of(alloc).tasks or ()}
+    if isinstance(driver := drivers.get(task), ListsChanges):
+        await set_aside_if_displaced(volumes, driver, alloc, task, directories)
 
 
 async def _keep_abandoned_disk(volumes: HostVolumes, alloc: Allocation, root: Path) -> None:

@@ -4,7 +4,6 @@ import contextlib
 import json
 import math
 import posixpath
-import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -25,7 +24,7 @@ from nomadpy.models.allocations.allocation import AllocationListStub
 from nomadpy.models.allocations.written_file import WrittenFile, decode_saved
 from nomadpy.models.jobs.job import Job
 from nomadpy.models.jobs.preview import is_preview_job
-from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, UNSAVED_DATA_TEXT, is_converted
+from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, is_converted, unsaved_directories
 from nomadpy.models.replies import JobPlanResponse
 from nomadpy.models.stacks.variables import saved_path, saved_prefix
 from nomadpy.runtime.errors import InvalidRequestError
@@ -38,7 +37,6 @@ from nomadpy.stacks.requests import Row, live_allocations
 lazy from nomadpy.api_client.websocket import WebSocket
 
 _EXEC_TIMEOUT_S = 20
-_REPORTED_DIRECTORY = re.compile(UNSAVED_DATA_TEXT.format("(.+?)"))
 
 
 class Detached(NamedTuple):
@@ -289,7 +287,7 @@ def unmounted_data(client: Client, job: Job | Row) -> list[Discarded]:
     return [
         Discarded(job.id, task, directory, alloc_id, is_unmounted=True)
         for (alloc_id, task), text in _unsaved_data_reports(allocs).items()
-        for directory in _REPORTED_DIRECTORY.findall(text)
+        for directory in unsaved_directories(text)
     ]
 
 

@@ -645,6 +645,23 @@ def test_a_hook_fills_an_inherited_volume_and_data_in_the_layer_is_named(app):
     assert "pre_stop command 1 exited with code 1" in app.cli("alloc", "status", alloc)
 
 
+@pytest.mark.long
+def test_the_data_in_a_rescheduled_container_is_set_aside(app):
+    app.define({"a": service()})
+    app.cli("up")
+    app.sh("a", "mkdir /app; echo order > /app/main.db")
+    wait(lambda: '"a-app:/app"' in app.cli("stack", "services", app.name), "the advice")
+    [alloc] = app.allocations("a")
+    app.cli("alloc", "stop", "-detach", alloc)
+    wait(lambda: "container/" in app.cli("volume", "copy", "list"), "the copy")
+    [path] = re.findall(r"\s(/\S+)", app.cli("volume", "copy", "list").partition("container/")[2])[
+        :1
+    ]
+    with tarfile.open(f"{path}/files.tar") as archive:
+        assert archive.extractfile("app/main.db").read() == b"order\n"
+        assert "bin/sh" not in archive.getnames()
+
+
 @pytest.mark.rotating(5)
 def test_dockers_resolver_answers_and_only_a_team_cannot_ping(app):
     listen = {"network_mode": "bridge", "command": "busybox nc -ll -p 53 -e true"}

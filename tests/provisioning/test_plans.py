@@ -132,6 +132,15 @@ def test_a_removal_strands_a_volume_only_on_request(static, dynamic):
     )
 
 
+def test_a_removal_gives_up_the_data_in_a_container_only_on_request():
+    node = view(NodeListStub, {"ID": "A", "Status": "ready"})
+    facts = host("A"), members("A"), remove.Surroundings([], [node], containers=["n/web[0]"])
+    with pytest.raises(CliError, match=r"data outside their volumes.*n/web"):
+        remove.make_plan(remove.RemoveOptions(host=""), *facts)
+    plan = remove.make_plan(remove.RemoveOptions(host="", leaves_volumes=True), *facts)
+    assert plan.left == ["the data in n/web[0]"]
+
+
 @pytest.mark.parametrize(
     ("existing", "down", "added", "as_servers", "warns"),
     [

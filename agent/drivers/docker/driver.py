@@ -1,8 +1,9 @@
 """The `docker` driver: runs each task in a container that survives agent and Docker daemon restarts."""
 
 import asyncio
+import contextlib
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 from typing import Any
 
@@ -67,9 +68,12 @@ from nomadpy.agent.drivers.docker.exit_status import (
 )
 from nomadpy.agent.drivers.docker.files.copying import Copy
 from nomadpy.agent.drivers.docker.files.kept_containers import (
+    Details,
     LastStart,
     base_image,
+    find_container,
     find_kept,
+    predecessor_name,
     reuse_or_create,
 )
 from nomadpy.agent.drivers.docker.files.seeding import Seeder
@@ -711,9 +715,23 @@ class DockerDriver:
 
     async def changed_paths(self, task_id: str) -> list[str]:
         """See ListsChanges."""
-        container = self._find(task_id).container
-        mounts = {row["Destination"] for row in (await self._engine.inspect(container))["Mounts"]}
-        return [path for path in await self._engine.changes(container) if path not in mounts]
+        container = await self._container_with_files(task_id)
+        mounts = {row["Destination"] for row in container["Mounts"]}
+        return [path for path in await self._engine.changes(container["Id"]) if path not in mounts]
+
+    async def export_files(self, task_id: str) -> AsyncGenerator[bytes]:
+        """See ListsChanges."""
+        container = await self._container_with_files(task_id)
+        async with contextlib.aclosing(self._engine.export(container["Id"])) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    async def _container_with_files(self, task_id: str) -> Details:
+        alloc_id, _, task = task_id.partition("/")
+        for name in (f"{task}-{alloc_id}", predecessor_name(alloc_id, task)):
+            if container := await find_container(self._engine, name, alloc_id):
+                return container
+        raise DriverError(f"task {task_id} has no container")
 
     def cgroups_of(self, task_id: str) -> list[str]:
         """See UsesCgroups."""

@@ -268,6 +268,13 @@ class DockerEngine:
             async for chunk in response.content.iter_any():
                 yield chunk
 
+    async def export(self, container: str) -> AsyncGenerator[bytes]:
+        """Yield a container's file system, without its mounts, as a tar archive."""
+        route = f"/containers/{container}/export"
+        async with self._request("GET", route, timeout_s=COPY_TIMEOUT_S) as response:
+            async for chunk in response.content.iter_any():
+                yield chunk
+
     async def write_files(self, container: str, directory: str, archive: IO[bytes]) -> None:
         """Extract a tar archive in a container. A file never replaces a directory, or the reverse."""
         route, params = (

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from nomadpy.feature_state.node_pool_scaling.state import POOL_SCALING
 from nomadpy.models.allocations.allocation import Allocation
+from nomadpy.models.allocations.handover import has_container_data, keeps_disk
 from nomadpy.models.allocations.terminal_status import client_terminal, terminal
 from nomadpy.models.jobs.job import Job, find_group
 from nomadpy.models.nodes.node import ALL_POOL, DEPENDENCIES_ATTRIBUTE, PRESSURE_ATTRIBUTE, Node
@@ -174,7 +175,6 @@ def _can_move(alloc: Allocation) -> bool:
     group = find_group(alloc.job, alloc.task_group)
     if alloc.job is None or alloc.job.type != "service" or group is None:
         return False
-    disk = group.ephemeral_disk
-    if disk is not None and (disk.sticky or disk.migrate):
+    if keeps_disk(alloc) or has_container_data(alloc):
         return False
     return not group.volumes or all(volume.read_only for volume in group.volumes.values())

@@ -11,6 +11,7 @@ from nomadpy.models.allocations.allocation import Allocation
 from nomadpy.models.allocations.terminal_status import client_terminal, stopping, terminal
 from nomadpy.models.base import ZERO_TIME
 from nomadpy.models.jobs.job import Job, TaskGroup, find_group
+from nomadpy.models.jobs.preview import is_preview_job
 from nomadpy.models.jobs.stack_meta import UNSAVED_DATA_EVENT, is_converted
 from nomadpy.models.jobs.workers import runs_workers
 from nomadpy.models.nodes.node import Node, reboots_in_place
@@ -40,12 +41,23 @@ def keeps_disk(alloc: Allocation) -> bool:
     return disk is not None and (disk.sticky or disk.migrate)
 
 
+def has_container_data(alloc: Allocation) -> bool:
+    """Whether its node has found a database or uploads in one of its containers, outside any volume."""
+    events = (event for state in (alloc.task_states or {}).values() for event in state.events or ())
+    return any(event.type == UNSAVED_DATA_EVENT for event in events)
+
+
+def is_permanent_service(alloc: Allocation) -> bool:
+    """Whether its data is meant to last, unlike that of a run or a preview."""
+    is_service = alloc.job is not None and alloc.job.type in ("service", "system")
+    return is_service and not is_preview_job(alloc.job_id)
+
+
 def has_local_data(alloc: Allocation) -> bool:
     """Whether it writes to a host volume, or has a sticky disk or data in a container that would not follow it to another node."""
     if (group := find_group(alloc.job, alloc.task_group)) is None:
         return False
-    events = (event for state in (alloc.task_states or {}).values() for event in state.events or ())
-    if any(event.type == UNSAVED_DATA_EVENT for event in events):
+    if has_container_data(alloc):
         return True
     disk, volumes = group.ephemeral_disk, (group.volumes or {}).values()
     is_sticky = disk is not None and disk.sticky and not disk.migrate

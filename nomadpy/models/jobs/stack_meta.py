@@ -1,5 +1,7 @@
 """The job metadata that marks the members of a stack."""
 
+import re
+
 STACK_KEY = "nomadpy_stack"
 """The job meta key that holds the stack name."""
 OTHER_COMMAND_KEY = "nomadpy_other_command"
@@ -20,6 +22,11 @@ UNSAVED_DATA_TEXT = "It seems to keep data in {}, which a deployment discards"
 """Starts each sentence of that event, with a directory."""
 UPDATE_GROUP_KEY = "nomadpy_update_group"
 """The group meta key that names the services that update one at a time."""
+
+
+def unsaved_directories(message: str) -> list[str]:
+    """Return the directories that an event of the type UNSAVED_DATA_EVENT names."""
+    return re.findall(UNSAVED_DATA_TEXT.format("(.+?)"), message)
 
 
 def is_converted(meta: dict[str, str] | None) -> bool:

@@ -13,6 +13,8 @@ from nomadpy.api_client.routes.nodes import list_nodes, node_allocations, read_n
 from nomadpy.api_client.routes.volumes import list_volumes
 from nomadpy.api_client.volume_replicas import wait_for_replicas_to_leave
 from nomadpy.config.addresses import split_host_port
+from nomadpy.models.allocations.handover import has_container_data, is_permanent_service
+from nomadpy.models.allocations.terminal_status import terminal
 from nomadpy.models.cluster.operator import ServerHealth
 from nomadpy.models.cluster.trust import RevocationStub
 from nomadpy.models.nodes.node import NodeListStub
@@ -63,6 +65,8 @@ class Surroundings(NamedTuple):
     nodes: Sequence[NodeListStub] = ()
     volumes: Sequence[str] = ()
     has_sites: bool = False
+    containers: Sequence[str] = ()
+    """The host's allocations that have data outside their volumes, as NAMESPACE/NAME."""
 
 
 class RemovePlan(NamedTuple):
@@ -140,7 +144,14 @@ def make_plan(
         if not (volume.id or volume.read_only)
     ]
     if options.leaves_volumes:
-        return plan._replace(left=[*cluster.volumes, *static])
+        containers = [f"the data in {name}" for name in cluster.containers]
+        return plan._replace(left=[*cluster.volumes, *static, *containers])
+    if cluster.containers:
+        raise CliError(
+            "The host was not removed, because these allocations have data outside their volumes, and would "
+            f"start without it on another host: {', '.join(cluster.containers)}.\n"
+            "`nomadpy stack services` names the volumes to add. To give up that data, pass -leave-volumes."
+        )
     if static:
         raise _stranded(static, "Static host volumes cannot be moved, so copy their data yourself.")
     if cluster.volumes and not (has_target and node.status == "ready"):
@@ -239,8 +250,9 @@ class Remove(ClusterOperation[RemoveOptions]):
     def _departure(self, host: HostFacts, roles: Sequence[Member]) -> RemovePlan:
         client, node_id = self.client, host.agent.node_id
         volumes = _volumes(client, node_id) if node_id else []
+        containers = _containers_with_data(client, node_id) if node_id else []
         cluster = Surroundings(
-            expected_servers(client), list_nodes(client), volumes, serves_sites(client)
+            expected_servers(client), list_nodes(client), volumes, serves_sites(client), containers
         )
         return make_plan(self.options, host, roles, cluster)
 
@@ -324,6 +336,14 @@ def _stranded(volumes: Sequence[str], reason: str) -> CliError:
 
 def _volumes(client: Client, node_id: str) -> list[str]:
     return [f"{volume.namespace}/{volume.name}" for volume in list_volumes(client, "*", node_id)]
+
+
+def _containers_with_data(client: Client, node_id: str) -> list[str]:
+    return sorted(
+        f"{alloc.namespace}/{alloc.name}"
+        for alloc in node_allocations(client, node_id)
+        if not terminal(alloc) and has_container_data(alloc) and is_permanent_service(alloc)
+    )
 
 
 def _successor(

@@ -6,7 +6,7 @@ Their tasks may still be running, and cannot be stopped. So only work that is sa
 from nomadpy.jobspec.docker_needs import writes_outside_allocation
 from nomadpy.models.allocations import interruptions
 from nomadpy.models.allocations.allocation import Allocation
-from nomadpy.models.allocations.handover import keeps_disk
+from nomadpy.models.allocations.handover import has_container_data, keeps_disk
 from nomadpy.models.allocations.lease import lease_s
 from nomadpy.models.jobs.job import TaskGroup, find_group
 from nomadpy.models.nodes.dependencies import FAILED, reported_failures
@@ -25,7 +25,7 @@ def _may_run_twice(alloc: Allocation) -> bool:
     job, group = alloc.job, find_group(alloc.job, alloc.task_group)
     if job is None or group is None or job.type not in ("service", "batch"):
         return False
-    has_data = keeps_disk(alloc) or _has_volumes(group)
+    has_data = keeps_disk(alloc) or has_container_data(alloc) or _has_volumes(group)
     return not (has_data or lease_s(alloc) or _forbids_replacement(group))
 
 

@@ -529,8 +529,8 @@ class ComposeConversion:
         for task, path in storage.unprotected:
             if task in tasks:
                 self._warn(
-                    f'Service "{task}" has no volume at {path}, so it loses the data there when it '
-                    "restarts. Copy the data into a project directory, and mount that."
+                    f'Service "{task}" has no volume at {path}, so it loses the data there when it is '
+                    "replaced or moved. Copy the data into a project directory, and mount that."
                 )
         if names := [name for names in storage.uncopied.values() for name in names]:
             self._warn(

@@ -126,14 +126,15 @@ def volume_events(facts: Facts) -> Results:
 
 
 def abandoned_disks(facts: Facts) -> Results:
-    """Report each ephemeral disk that a node has set aside, until it expires or is deleted."""
+    """Report each ephemeral disk or container's data that a node has set aside, until it expires or is deleted."""
     for node in facts.state.nodes():
         for copy in copies_on(node):
             if copy.reason == ABANDONED:
-                name = f"{copy.namespace}/{copy.name.partition('/')[2]}"
+                kind, _, alloc_name = copy.name.partition("/")
+                what = "the data in the container" if kind == "container" else "the ephemeral disk"
                 yield Condition("disk-abandoned", f"node/{node.name}", object_id=copy.id).problem(
                     "warning",
-                    f"No replacement took over the ephemeral disk of {name}. Its only copy is erased a day after {timestamp(copy.time)}",
+                    f"No replacement took over {what} of {copy.namespace}/{alloc_name}. Its only copy is erased a day after {timestamp(copy.time)}",
                     f"Save what you need from {copy.host_path} on {node.name}. Then run `nomadpy volume copy delete {copy.id[:8]}`.",
                     group=f"abandoned/{node.id}",
                 )
