@@ -12,6 +12,7 @@ from nomadpy.api_client.routes.jobs import deregister
 from nomadpy.api_client.routes.volumes import remove_volume
 from nomadpy.postgres import control, job, key_rotation, members, record, tls, volumes
 from nomadpy.postgres.changes import Changes, renew_for_restore
+from nomadpy.postgres.image.member.archive import stamp
 from nomadpy.postgres.record import Database
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
@@ -24,6 +25,23 @@ def source_at(database: Database, time_ns: int) -> str:
     """Return the ID that the database had at a time. 0 means now."""
     ended = database.former_ids.items()
     return next((former for former, end_ns in ended if 0 < time_ns < end_ns), database.id)
+
+
+def check_restorable(client: Client, database: Database, time_ns: int) -> None:
+    """Raise CliError if the primary reports that its backups begin after a time. 0 means now.
+
+    It does not know the backups of former IDs or of earlier keys, so only a restore can check those.
+    """
+    if not time_ns or source_at(database, time_ns) != database.id:
+        return
+    primary = members.primary_of(members.read(client, database.name))
+    if primary is None or not primary.periods:
+        return
+    earliest_s = primary.periods[0].start_s
+    if time_ns < earliest_s * SECOND and not key_rotation.has_earlier_backups(client, database):
+        raise CliError(
+            f'Cannot restore database "{database.name}": {key_rotation.TOO_EARLY} {stamp(earliest_s)}.'
+        )
 
 
 def begin(client: Client, database: Database, until_ns: int, *, read_only: bool = False) -> None:

@@ -14,8 +14,8 @@ from nomadpy.postgres import cluster_backups, control, record
 from nomadpy.postgres.members import Member
 from nomadpy.postgres.record import Database
 
-_TOO_EARLY = "the earliest time that can be restored is"
-_NO_BACKUP = re.compile(rf"has no database named|has no backup with the WAL|{_TOO_EARLY}")
+TOO_EARLY = "the earliest time that can be restored is"
+_NO_BACKUP = re.compile(rf"has no database named|has no backup with the WAL|{TOO_EARLY}")
 """The member's errors for a repository that has no backup from before the requested time."""
 
 
@@ -40,6 +40,12 @@ def use_current_keys(client: Client, database: Database) -> bool:
     return True
 
 
+def has_earlier_backups(client: Client, database: Database) -> bool:
+    """Whether a restore would also search the repositories from before a key rotation."""
+    repository = _repository(client, database)
+    return repository is not None and bool(repository.earlier)
+
+
 def wait_for_restore(
     client: Client, database: Database, restart: Callable[[], None]
 ) -> list[Member]:
@@ -56,7 +62,7 @@ def wait_for_restore(
             if not _NO_BACKUP.search(str(error)):
                 raise
             # A repository from before the database existed says nothing useful.
-            failure = error if failure is None or _TOO_EARLY in str(error) else failure
+            failure = error if failure is None or TOO_EARLY in str(error) else failure
         if not _use_earlier_keys(client, database):
             if use_current_keys(client, database):
                 record.save(client, database)

@@ -109,6 +109,8 @@ def plan_restore(
         raise CliError(
             f'No backups of "{source_name}" are known here. Pass -backup LOCATION, or -backup cluster.'
         )
+    if source is not None:
+        in_place.check_restorable(client, source, target_ns)
     database = _new(client, name)
     database.restore_source, database.restore_time = wanted
     if source is not None:

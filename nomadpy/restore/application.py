@@ -116,6 +116,7 @@ def plan_application(
             raise CliError(
                 f'Database "{database.name}" is being created, restored or deleted. Rerun that command first.'
             )
+        in_place.check_restorable(client, database, until_ns)
         parts.append(Part("database", namespace, database.name, database.id, time_ns=until_ns))
     if not parts:
         raise CliError(

@@ -9,11 +9,21 @@ from msgspec.structs import replace
 from nomadpy.api_client.errors import CliError
 from nomadpy.api_client.settings import Settings
 from nomadpy.models.images import PREFIX
-from nomadpy.postgres import changes, control, in_place, job, lifecycle, record, volumes
+from nomadpy.postgres import (
+    changes,
+    control,
+    in_place,
+    job,
+    key_rotation,
+    lifecycle,
+    members,
+    record,
+    volumes,
+)
 from nomadpy.postgres.changes import Changes
 from nomadpy.postgres.image.member import archive, repository, seed
 from nomadpy.postgres.image.member.local import REVISION
-from nomadpy.postgres.members import Member
+from nomadpy.postgres.members import Member, ReportedPeriod
 from nomadpy.restore import application
 from nomadpy.restore.journal import Part
 
@@ -84,6 +94,37 @@ def test_an_older_databases_backups_are_restored_with_a_current_image(cluster):
     assert cluster.database.image == OLD
     assert cluster.restore_in_place() == 5 * 10**9
     assert cluster.submitted == [(NEW, ""), (NEW, TARGET)]
+
+
+@pytest.mark.parametrize(
+    ("late_s", "has_rotated", "is_rejected"),
+    [(1, False, True), (0, False, False), (1, True, False)],
+)
+def test_a_plan_rejects_a_time_before_the_first_backup(
+    cluster, monkeypatch, late_s, has_rotated, is_rejected
+):
+    target_s = 1_767_225_600
+    period = ReportedPeriod(target_s + late_s, target_s + 60, is_open=True)
+    primary = Member(
+        alloc_id="a", node_id="n", node="n", state="running", role="primary", periods=[period]
+    )
+    for module, name, result in (
+        (members, "read", [primary]),
+        (key_rotation, "has_earlier_backups", has_rotated),
+        (volumes, "require_delete_permission", None),
+        (application, "read_stack", Mock(jobs={}, history=Mock(releases=[]))),
+        (application, "job_document", {"ID": "db", "Meta": {"nomadpy_postgres": "db-1"}}),
+        (application, "_load", None),
+        (application, "_volume_parts", []),
+    ):
+        monkeypatch.setattr(module, name, Mock(return_value=result))
+    for plan in (
+        lambda: application.plan_application(cluster.client, "db", target_s * 10**9),
+        lambda: lifecycle.plan_restore(cluster.client, "db", "copy", TARGET, Changes()),
+    ):
+        rejection = pytest.raises(CliError, match=r"earliest time .* 2026-01-01T00:00:01Z")
+        with rejection if is_rejected else contextlib.nullcontext():
+            plan()
 
 
 def test_a_current_image_needs_no_build(cluster):

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 
-from . import accounts, archive, backups, private_server, repository, unarchived
+from . import accounts, archive, backups, configuration, private_server, repository, unarchived
 from .local import (
     STAGING,
     VOLUME,
@@ -140,6 +140,10 @@ def _staging() -> Iterator[None]:
 @contextlib.contextmanager
 def _initialized() -> Iterator[None]:
     run("initdb", "--locale=C.UTF-8", "--data-checksums", "--auth=trust", str(STAGING))
+    # Patroni first starts PostgreSQL without the shared parameters, and this one needs a restart.
+    name = "superuser_reserved_connections"
+    with (STAGING / "postgresql.conf").open("a") as file:
+        file.write(f"{name} = {configuration.DEFAULT_PARAMETERS[name]}\n")
     with private_server.running(STAGING, 5432, _LOG):
         roles = "CREATE USER replicator REPLICATION; CREATE USER app;"
         sql(f"{roles} CREATE DATABASE app OWNER app", 300)
