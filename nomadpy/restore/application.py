@@ -29,7 +29,7 @@ from nomadpy.restore import jobs, volumes
 from nomadpy.restore.journal import Part, is_within, pending, timestamp
 from nomadpy.runtime.clock import SystemClock
 from nomadpy.runtime.units import SECOND
-from nomadpy.stacks.data_changes import check_files_are_saved
+from nomadpy.stacks.data_changes import check_files_are_saved, unmounted_data
 from nomadpy.stacks.deployed import StackState, read_stack, volume_sources
 from nomadpy.stacks.lock import DeployLock
 from nomadpy.stacks.stopping import stop_in_order, stop_order
@@ -92,6 +92,7 @@ def plan_application(
             f'Namespace "{namespace}" has no stack, job or database named "{name}". If it was removed, deploy it first.'
         )
     for job in specs if earlier is None else ():
+        _check_containers(client, job)
         for file in check_files_are_saved(client, stack, job):
             warnings.append(
                 f"{file.path!r} is not in a volume yet, so it keeps its current content."
@@ -131,6 +132,16 @@ def plan_application(
         if job.id in stopped or (not job.stop and (job.status != "dead" or job.type == "service")):
             parts.append(Part("job", namespace, job.id))
     return ApplicationPlan(name, progress, documents, warnings)
+
+
+def _check_containers(client: Client, job: Job) -> None:
+    """A restore stops the job, which deletes its containers, and no backup has their files."""
+    if losses := unmounted_data(client, job):
+        paths = ", ".join(sorted({loss.target for loss in losses}))
+        raise CliError(
+            f'No changes were made, because a restore would delete what "{job.id}" wrote to {paths}, which is not in a volume.\n'
+            "Add a volume for it, or list it under `tmpfs` if it is disposable. Then run `nomadpy up`, which shows how to keep it."
+        )
 
 
 def _volume_parts(client: Client, stack: StackState, specs: list[Job], until_ns: int) -> list[Part]:

@@ -652,6 +652,10 @@ def test_the_data_in_a_rescheduled_container_is_set_aside(app):
     app.sh("a", "mkdir /app; echo order > /app/main.db")
     wait(lambda: '"a-app:/app"' in app.cli("stack", "services", app.name), "the advice")
     [alloc] = app.allocations("a")
+    refusal = app.cli(
+        "backup", "restore", "-yes", "-to", "2020-01-01T00:00:00Z", app.name, status=1
+    )
+    assert "wrote to /app, which is not in a volume" in refusal
     app.cli("alloc", "stop", "-detach", alloc)
     wait(lambda: "container/" in app.cli("volume", "copy", "list"), "the copy")
     [path] = re.findall(r"\s(/\S+)", app.cli("volume", "copy", "list").partition("container/")[2])[
