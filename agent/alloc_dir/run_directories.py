@@ -15,7 +15,6 @@ from nomadpy.agent.drivers.supervisor.process import boot_id
 from nomadpy.models.allocations.reserved_directories import STATE_DIR
 from nomadpy.models.jobs.run_files import name_problem
 from nomadpy.runtime.descriptors import open_fd
-from nomadpy.runtime.errors import InvalidRequestError
 from nomadpy.runtime.files.presence import exists
 
 INPUTS = f"{SHARED}/run-inputs"
@@ -130,14 +129,6 @@ def select_outputs(root: Path, max_files: int) -> Selection:
     if os.path.lexists(root / OUTPUTS):
         _scan(root, tree)
     return select(tree, max_files, own_paths=(str(root / OUTPUTS), f"/{OUTPUTS}"))
-
-
-def list_outputs(root: Path, max_files: int) -> dict[str, int]:
-    """Return the size of each regular output by name. Raises InvalidRequestError if any is left out, or OSError."""
-    selection = select_outputs(root, max_files)
-    if problems := selection.omissions.describe():
-        raise InvalidRequestError(problems[0])
-    return dict(sorted(selection.sizes.items()))
 
 
 def _scan(root: Path, tree: Tree) -> None:

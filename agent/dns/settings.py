@@ -7,7 +7,6 @@ import msgspec
 
 Address = tuple[str, int]
 
-ENABLED = "dns.enabled"
 ADDRESSES = "dns.addresses"
 FORWARD = "dns.forward"
 PORT = 53

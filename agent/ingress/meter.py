@@ -48,7 +48,7 @@ class Meter:
         workers = await self._workers.run(*_READ)
         texts = {worker.pid: worker.outputs[0] for worker in workers}
         pairs = [(text, self._earlier.get(pid, "")) for pid, text in texts.items()]
-        services = await asyncio.to_thread(_counts_since, pairs)
+        services = await asyncio.to_thread(counts_since, pairs)
         self._earlier = texts
         for worker in workers:
             if worker.is_finished:
@@ -107,13 +107,11 @@ async def measure(
         await asyncio.sleep(SAMPLE_S)
 
 
-def parse_stats(text: str) -> list[RouteCounts]:
-    """Add up the output of `show stat` by service. See backends.py for the names. Raises HaproxyError."""
-    return _counts_since([(text, "")])
+def counts_since(outputs: list[tuple[str, str]]) -> list[RouteCounts]:
+    """Add up each worker's `show stat` output, less its previous one, by service. Raises HaproxyError.
 
-
-def _counts_since(outputs: list[tuple[str, str]]) -> list[RouteCounts]:
-    """outputs: each worker's statistics now, and at the previous sample."""
+    See backends.py for the names.
+    """
     try:
         return _counts_by_service(row for pair in outputs for row in _increases(*pair))
     except (KeyError, TypeError, ValueError, csv.Error) as error:

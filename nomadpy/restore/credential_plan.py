@@ -40,7 +40,8 @@ STEPS: dict[Step, str] = {
 """In order. A snapshot holds every secret, so none is saved until "backup-keys". That comes after everything that can read the new keys."""
 
 RESUMABLE_NS = 86400 * SECOND
-"""After that, another laptop may have been lost since the finished steps."""
+"""An interrupted rotation resumes only within this time. Later it starts over, because the credentials that it has
+already replaced may have leaked in the meantime."""
 
 
 class RotationJournal(msgspec.Struct, kw_only=True):
@@ -62,12 +63,13 @@ class RotationJournal(msgspec.Struct, kw_only=True):
 
 
 class CredentialPlan(NamedTuple):
-    """steps: those that remain. bucket_key_id: the access key to switch to, or "". tokens: the names of those to delete."""
+    """What is left to do in a rotation of all credentials."""
 
     journal: RotationJournal
-    steps: list[Step]
-    tokens: list[str]
-    bucket_key_id: str
+    remaining_steps: list[Step]
+    token_names_to_delete: list[str]
+    new_bucket_key_id: str | None
+    """None keeps the bucket's current access key."""
 
     def describe(self) -> list[str]:
         """Return the plan's lines."""
@@ -75,14 +77,14 @@ class CredentialPlan(NamedTuple):
         lines = []
         if journal.done:
             lines.append(f"Resume the rotation that started at {timestamp(journal.start_ns)}")
-        if journal.had_backups_on and "backup-keys" in self.steps:
+        if journal.had_backups_on and "backup-keys" in self.remaining_steps:
             lines.append(
                 "Pause the backups, so that the lost recovery file opens none with new secrets"
             )
-        for step in self.steps:
+        for step in self.remaining_steps:
             lines.append(STEPS[step])
             if step == "tokens":
-                lines += [one_line(f"  {name}") for name in self.tokens]
+                lines += [one_line(f"  {name}") for name in self.token_names_to_delete]
             elif step == "ca":
                 lines += [
                     one_line(f'  The launch templates of node pool "{pool}" will need a new token')
@@ -91,8 +93,8 @@ class CredentialPlan(NamedTuple):
             elif step == "backup-keys":
                 lines.append(f"  Write the new recovery file {journal.recovery_path}")
                 lines.append(
-                    one_line(f"  Switch to the bucket's access key {self.bucket_key_id}")
-                    if self.bucket_key_id
+                    one_line(f"  Switch to the bucket's access key {self.new_bucket_key_id}")
+                    if self.new_bucket_key_id
                     else "  Keep the bucket's access key, because AWS_ACCESS_KEY_ID has no other"
                 )
         return lines

@@ -90,7 +90,7 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
             journal,
             remaining_steps(journal, overview.policy),
             sorted(map(_name_of, self._tokens())),
-            self._storage.access_key_id if self._storage else "",
+            self._storage.access_key_id if self._storage else None,
         )
 
     def apply(self, plan: CredentialPlan) -> list[str]:
@@ -109,8 +109,8 @@ class CredentialRotation(ClusterOperation[CredentialOptions]):
         }
         self._file.write(journal)
         try:
-            for step in plan.steps:
-                if "backup-keys" in plan.steps and "backup-keys" not in journal.done:
+            for step in plan.remaining_steps:
+                if "backup-keys" in plan.remaining_steps and "backup-keys" not in journal.done:
                     # The lost token can turn them on again until it is deleted.
                     self._pause_backups()
                 self.progress.report(f"==> {STEPS[step]}")

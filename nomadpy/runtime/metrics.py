@@ -164,9 +164,6 @@ class Registry:
         if math.isfinite(value) and (key in gauges or not self._is_full(gauges)):
             gauges[key] = value
 
-    def drop_gauge(self, name: str, **labels: str) -> None:
-        self._gauges.pop((name, _labels(labels)), None)
-
     def table(self, *names: str, totals: Iterable[str] = ()) -> GaugeTable:
         """Return a table of per-object gauges. Their names must not be used by any other gauge.
 

@@ -12,7 +12,7 @@ from nomadpy.agent.drivers.podman import translation
 from nomadpy.agent.drivers.qemu import command_line
 from nomadpy.agent.drivers.qemu.config import QemuPolicy, QemuTaskConfig
 from nomadpy.agent.host_firewall import iptables
-from nomadpy.agent.ingress.meter import parse_stats
+from nomadpy.agent.ingress.meter import counts_since
 from nomadpy.agent.ingress.runtime_api import HaproxyError
 from nomadpy.agent.ingress.settings import ingress_settings
 from nomadpy.agent.proxy import exposed
@@ -72,6 +72,10 @@ PODMAN_OPTIONS = {
     "network_mode": "task:db",
     "image_pull_timeout": "5m",
 }
+
+
+def parse_stats(text):
+    return counts_since([(text, "")])
 
 
 def podman_option(name):

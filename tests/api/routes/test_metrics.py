@@ -80,12 +80,11 @@ def test_the_timestamp_uses_the_go_format(registry: Registry) -> None:
     assert re.fullmatch(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \+0000 UTC", stamp)
 
 
-def test_gauges_stay_until_dropped_and_collectors_set_them(registry: Registry) -> None:
+def test_gauges_stay_and_collectors_set_them(registry: Registry) -> None:
     registry.gauge("depth", 3, queue="ready")
     registry.collect_with(lambda r: r.gauge("fresh", 1))
     assert set(metrics_by_name(registry, "Gauges")) == {"depth", "fresh"}
-    registry.drop_gauge("depth", queue="ready")
-    assert set(metrics_by_name(registry, "Gauges")) == {"fresh"}
+    assert set(metrics_by_name(registry, "Gauges")) == {"depth", "fresh"}
 
 
 def test_a_block_is_timed_even_if_it_raises(registry: Registry, clock: ManualClock) -> None:
