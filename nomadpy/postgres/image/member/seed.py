@@ -140,7 +140,7 @@ def _staging() -> Iterator[None]:
 @contextlib.contextmanager
 def _initialized() -> Iterator[None]:
     run("initdb", "--locale=C.UTF-8", "--data-checksums", "--auth=trust", str(STAGING))
-    # Patroni first starts PostgreSQL without the shared parameters, and this one needs a restart.
+    # A replica can copy the data and start before Patroni has published the shared parameters, and this one needs a restart.
     name = "superuser_reserved_connections"
     with (STAGING / "postgresql.conf").open("a") as file:
         file.write(f"{name} = {configuration.DEFAULT_PARAMETERS[name]}\n")
