@@ -4,6 +4,7 @@ import functools
 from collections.abc import Iterable, Sequence
 
 from nomadpy.acl.host_rules import host_rule_error
+from nomadpy.feature_state.network.node_subnets import cluster_network
 from nomadpy.feature_state.web_certificates import WEB_CERTIFICATES
 from nomadpy.models.access.namespace import Namespace
 from nomadpy.models.jobs.job import Job, all_services
@@ -40,6 +41,10 @@ from nomadpy.state.tables.service_blocks import has_own_network, service_blocks
 
 MAX_LISTED = 3
 """The nodes whose problems are listed."""
+_UNENCRYPTED = (
+    'if service "{}" runs on a node with a public address or behind NAT, its requests from other nodes are not '
+    'encrypted; set mode = "bridge" in its network block to send them through WireGuard'
+)
 
 
 def tag_conflicts(
@@ -126,7 +131,7 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
         for route in routes
         if route.https and not route.backend_ca and not route.problem
     )
-    warnings += _outside_tunnel(reads, job, routes)
+    warnings += map(_UNENCRYPTED.format, _outside_tunnel(reads, job, dialects))
     if not all(route.problem for route in routes):
         warnings += missing_haproxy(reads)
     if any(route.http2 and not route.problem for route in routes):
@@ -134,8 +139,25 @@ def route_warnings(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]
     return [*warnings, *middleware_warnings(reads, job, dialects), *unused_limits(job)]
 
 
-def _outside_tunnel(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
-    """A tunnel leads to a host's dynamic ports only if its node offers that, and never to a static port."""
+def unencrypted_errors(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
+    """Reject plain requests between public addresses, unless the cluster allows them or the service is already deployed that way."""
+    network = cluster_network(reads)
+    if not network.enabled or network.allow_unencrypted:
+        return []
+    previous = reads.job(job.namespace, job.id)
+    deployed = _outside_tunnel(reads, previous, dialects) if previous else []
+    names = _outside_tunnel(reads, job, dialects)
+    return [_UNENCRYPTED.format(name) for name in names if name not in deployed]
+
+
+def _outside_tunnel(reads: Reads, job: Job, dialects: Sequence[str]) -> list[str]:
+    """Return the services that other nodes may reach over a public address.
+
+    A tunnel leads to a host's dynamic ports only if its node offers that, and never to a static port.
+    """
+    if reads.node_count() < 2 or not any(map(all_services, job.task_groups or ())):
+        return []
+    routes = (declared.route for declared in job_routes(job, dialects))
     routed = {route.service for route in routes if not (route.https or route.problem)}
     is_dynamic = {
         service.name: service.port_label in dynamic_labels(group)
@@ -145,7 +167,7 @@ def _outside_tunnel(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
         and service.sidecar is None
         and not has_own_network(group)
     }
-    if not is_dynamic or reads.node_count() < 2:
+    if not is_dynamic:
         return []
     exposed = [
         attributes
@@ -154,8 +176,7 @@ def _outside_tunnel(reads: Reads, job: Job, routes: list[Route]) -> list[str]:
         or is_public(attributes.get("unique.network.ip-address", ""))
     ]
     return [
-        f'if service "{name}" runs on a node with a public address or behind NAT, its requests from other nodes are not '
-        'encrypted; set mode = "bridge" in its network block to send them through WireGuard'
+        name
         for name in sorted(is_dynamic)
         if any(not (is_dynamic[name] and TUNNELED_PORTS_ATTRIBUTE in node) for node in exposed)
     ]
@@ -276,6 +297,7 @@ class RouteRule(AdmissionRule):
         names_of = functools.partial(routed_host_names, submission.settings.ingress_tags)
         yield from host_name_quota_errors(submission.snapshot, job, names_of)
         yield from unverified_backend_errors(submission.snapshot, job)
+        yield from unencrypted_errors(submission.snapshot, job, submission.settings.ingress_tags)
 
     def conflicts(self, job: Job, submission: Submission) -> Iterable[str]:
         """See AdmissionRule."""
