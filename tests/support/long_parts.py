@@ -69,7 +69,7 @@ PARTS = {
     "drill-schedulers": "drill/test_other_schedulers.py",
     "drill-other": "drill/*",
     "e2e-stacks": "e2e/test_stack_*.py",
-    "e2e-releases": "e2e/test_releases.py",
+    "e2e-releases": "e2e/test_release*.py",
     "e2e-imports": "e2e/test_compose_differential.py e2e/test_import*.py e2e/test_moving.py e2e/test_typical_mistakes.py",
     "e2e-images": "e2e/test_compose_differential_images.py e2e/test_private_images.py",
     "e2e-versions": "e2e/test_current_versions.py e2e/test_installed_*.py e2e/test_upgrade_*.py upgrade/*",
