@@ -42,11 +42,12 @@ _ORDER = (
     (KILL, KILL_BEFORE),
     (VOLUME_FULL,),
 )
-"""Everyday events come first. A database may take long to recover from a full volume."""
+"""Everyday events come first, among the single failures and among the combinations. A database may take long to recover from a full volume."""
 _RANKS = {failure: rank for rank, failures in enumerate(_ORDER) for failure in failures}
 
 
-def _rank(trial: Trial) -> int:
+def rank_of(trial: Trial) -> int:
+    """Return a trial's position in the order of likelihood."""
     if trial.then and not trial.is_overlap:
         return _RANKS[_RESEND_AFTER_FAILURE if trial.resends else _SECOND_FAILURE]
     return _RANKS.get(trial.failure, _RANKS[REPEAT])
@@ -70,7 +71,7 @@ class Agenda:
         """Add trials. Those of the same rank keep the order in which they were first added."""
         for trial in trials:
             number = self._numbers.setdefault(trial, len(self._numbers))
-            rank = _RANKS[_UNLIKELY] if trial in self.unlikely else _rank(trial)
+            rank = _RANKS[_UNLIKELY] if trial in self.unlikely else rank_of(trial)
             heapq.heappush(self._heap, (len(_ORDER) if is_last else rank, number, trial))
 
     def pop(self) -> Trial:

@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from nomadpy.chaos.exploration.attempts import Attempt, Recording, outer_retry
-from nomadpy.chaos.exploration.calls import Step
+from nomadpy.chaos.exploration.calls import Call, Step
 from nomadpy.chaos.exploration.requests import Request
 from nomadpy.chaos.exploration.trials import (
     KILL,
@@ -109,6 +109,8 @@ class Sequels:
     def __init__(self, checks: Checks) -> None:
         self._checks = checks
         self._planned: set[Hashable] = set()
+        self._followers: dict[tuple[str, Step], set[Call]] = {}
+        """The new calls that a single failure of each request's step has led to."""
 
     def after(self, attempt: Attempt, recording: Recording) -> Plan:
         """Return a resend if the request failed, and failures of the calls that it does not usually make."""
@@ -125,7 +127,9 @@ class Sequels:
         state = trial.request, trial.step.call, effects, bool(attempt.response), is_killed
         sequels: list[Sequel] = []
         if failed and not is_killed:
-            sequels += _second_failures(attempt, recording, failed[0])
+            sequels += self._new_second_failures(
+                trial, _second_failures(attempt, recording, failed[0])
+            )
         is_resent = bool(attempt.response) and not trial.is_repeated
         if is_resent and self._checks.judge_resends(recording.request):
             sequels.append(Sequel(RESEND))
@@ -136,6 +140,18 @@ class Sequels:
         if trials:
             self._planned.add(state)
         return trials, []
+
+    def _new_second_failures(self, trial: Trial, sequels: Iterable[Sequel]) -> Iterator[Sequel]:
+        """A repeated failure costs 25 requests, so it is combined only with the calls that one failure does not cause."""
+        assert trial.step is not None
+        followers = self._followers.setdefault((trial.request, trial.step), set())
+        for sequel in sequels:
+            assert sequel.step is not None
+            if not trial.is_repeated:
+                followers.add(sequel.step.call)
+            elif sequel.step.call in followers:
+                continue
+            yield sequel
 
 
 def without_retry(attempt: Attempt, recording: Recording) -> Trial | None:

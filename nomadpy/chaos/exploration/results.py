@@ -2,8 +2,9 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from nomadpy.chaos.exploration.agenda import rank_of
 from nomadpy.chaos.exploration.attempts import (
     CRASH,
     HANG,
@@ -129,8 +130,16 @@ class Exploration:
 
     def findings(self) -> list[Finding]:
         """Return what happened twice, with one finding for each cause. In a replay, return what happened at all."""
-        findings = self.confirmed() if self.is_replay else by_cause(self.confirmed())
+        findings = self.confirmed()
+        if not self.is_replay:
+            # The most likely trial stands for its cause.
+            findings = by_cause(sorted(findings, key=lambda finding: rank_of(finding.trial)))
         return sorted(findings, key=lambda finding: finding.is_warning)
+
+    def findings_so_far(self, data_symptoms: Callable[[Attempt], list[Symptom]]) -> list[Finding]:
+        """Return the findings as they would be if the current damage to the data were final."""
+        attempts = [replace(a, symptoms=a.symptoms + data_symptoms(a)) for a in self.attempts]
+        return replace(self, attempts=attempts).findings()
 
     def unconfirmed(self) -> list[Finding]:
         """Return what happened only once, unless a finding explains it."""

@@ -39,20 +39,47 @@ class Search:
         self._sequels = combinations.Sequels(deployment.scope.checks)
         self._deferred: set[Trial] = set()
         self._started = 0
+        self._is_combining = False
+        self._postponed: list[Trial] = []
+        """The trials that wait until the single failures have been judged."""
+        self._stuck_services: set[str] = set()
+        """The services that have a finding for not recovering."""
 
     async def run(self) -> None:
-        """Try every failure that the time limit allows. Raises CliError."""
+        """Try the single failures, and then the combinations, as far as the time limit allows. Raises CliError."""
         obstacles = await asyncio.to_thread(self._deployment.preview.volume_obstacles)
         recordings = list(self._exploration.recordings.values())
         plan = plan_search(recordings, obstacles, self._deployment.scope)
         self._exploration.omissions += plan.omissions
         self._agenda.unlikely |= plan.unlikely
         self._agenda.start(_CLOCK.monotonic())
-        await self._search(plan.trials)
+        await self._complete_phase(plan.trials)
+        if self._postponed:
+            await self._report_findings()
+            self._is_combining = True
+            await self._complete_phase(self._postponed)
+
+    async def _complete_phase(self, trials: Sequence[Trial]) -> None:
+        await self._search(trials)
         await self._search(self._trials_behind_findings())
         await self._retry_hidden()
         await self._confirm_slow_recoveries()
         await self._search([])
+
+    async def _report_findings(self) -> None:
+        """Print what the single failures found, because the combinations can take minutes."""
+        deployment = self._deployment
+        if not self._has_time():
+            return
+        self._progress.activity = "Waiting for background work to repair the data"
+        await deployment.judge.await_repair(deployment.patience_s())
+        if deployment.judge.error:
+            return
+        for finding in self._exploration.findings_so_far(deployment.judge.symptoms):
+            self._progress.report(f"So far: {finding.sentence}")
+
+    def _has_time(self, *, is_basic: bool = True) -> bool:
+        return self._agenda.has_time(_CLOCK.monotonic(), is_basic=is_basic)
 
     async def _search(self, trials: Sequence[Trial]) -> None:
         """Try these trials and their sequels, and confirm what they find. A new preview can put some back on the agenda."""
@@ -63,7 +90,11 @@ class Search:
 
     def _schedule(self, trials: Sequence[Trial]) -> None:
         self._exploration.trials = list(dict.fromkeys([*self._exploration.trials, *trials]))
-        self._agenda.add(trials)
+        for trial in trials:
+            if self._is_combining or self._exploration.is_basic(trial):
+                self._agenda.add([trial])
+            else:
+                self._postponed.append(trial)
 
     def _trials_behind_findings(self) -> list[Trial]:
         """Return the trials that a suspicion had wrongly ruled out, and those that avoid a known bug."""
@@ -74,7 +105,7 @@ class Search:
             detour = combinations.without_retry(attempt, exploration.recordings[trial.request])
             if detour and self._attempter.has_damage(trial):
                 detours.setdefault((trial.request, trial.step, trial.failure), detour)
-        return trials + list(detours.values())
+        return trials + [detour for detour in detours.values() if detour not in exploration.trials]
 
     async def _try_agenda(self) -> None:
         exploration = self._exploration
@@ -92,7 +123,8 @@ class Search:
                 continue
             exploration.skipped.pop(trial, None)
             self._started += 1
-            total = self._started + len(self._agenda)
+            postponed = 0 if self._is_combining else len(self._postponed)
+            total = self._started + len(self._agenda) + postponed
             self._progress.activity = f"Failure {self._started} of {total}: {trial.spec}"
             is_first = trial not in self._attempter.latest
             attempt = await self._injector.try_failure(trial)
@@ -110,9 +142,7 @@ class Search:
 
     def _reason_to_skip(self, trial: Trial) -> str:
         recording = self._exploration.recordings[trial.request]
-        if not self._agenda.has_time(
-            _CLOCK.monotonic(), is_basic=self._exploration.is_basic(trial)
-        ):
+        if not self._has_time(is_basic=self._exploration.is_basic(trial)):
             return OUT_OF_TIME
         if self._injector.is_cold(trial):
             is_due = combinations.deserves_new_preview(trial, recording)
@@ -170,7 +200,7 @@ class Search:
         if (
             self._deployment.first_masked is None
             or not judge.may_hide_kinds
-            or not self._agenda.has_time(_CLOCK.monotonic(), is_basic=True)
+            or not self._has_time()
         ):
             return
         is_early = (
@@ -197,10 +227,9 @@ class Search:
             a for a in self._exploration.attempts if self._deployment.judge.has_violated(a)
         ]
         counts = Counter(attempt.trial for attempt in violators if attempt.trial)
-        has_time = not self._exploration.error and self._agenda.has_time(
-            _CLOCK.monotonic(), is_basic=True
-        )
-        if not (has_time and counts and any(self._unmasker.is_informative.values())):
+        if self._exploration.error or self._unmasker.hides_violations or not self._has_time():
+            return
+        if not (counts and any(self._unmasker.is_informative.values())):
             return
         self._progress.activity = "Checking that the invariant still shows new violations"
         trial = max(counts, key=counts.__getitem__)
@@ -235,17 +264,23 @@ class Search:
     async def _confirm_slow_recoveries(self) -> None:
         """Find one failure for each service from which it never recovers. A leak may have built up over several trials."""
         self._attempter.awaits_recovery = True
-        slow_recoveries = dict(self._exploration.slow_recoveries)
+        slow_recoveries = {
+            trial: service
+            for trial, service in self._exploration.slow_recoveries.items()
+            if service not in self._stuck_services
+        }
         for service in dict.fromkeys(slow_recoveries.values()):
             trials = [trial for trial, stuck in slow_recoveries.items() if stuck == service]
             singles = [trial for trial in trials if not trial.is_repeated]
             repeats = [trial for trial in trials if trial.is_repeated]
             for trial in (*repeats, *singles, *filter(None, map(Trial.as_repeated, singles))):
                 if self._attempter.is_unsteady:
-                    return
+                    break
                 if attempt := await self._stuck_attempt(service, trial):
+                    self._stuck_services.add(service)
                     await self._check_for_leak(service, attempt, singles)
                     break
+        self._attempter.awaits_recovery = False
 
     async def _stuck_attempt(self, service: str, trial: Trial) -> Attempt | None:
         """Try a failure with the whole recovery timeout, and return the attempt if the application did not recover."""

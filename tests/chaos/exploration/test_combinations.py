@@ -251,3 +251,11 @@ def test_numbers_that_grow_together_show_damage_only_when_they_move_apart():
         True,
         False,
     ]
+
+
+def test_a_repeated_failure_is_combined_only_with_the_calls_that_one_failure_does_not_cause():
+    buy = recorded(RESERVE)
+    sequels = Sequels(Checks())
+    assert sequels.after(attempted(buy, failed(RESERVE, "drop"), REFUND), buy)[0]
+    attempt = attempted(buy, failed(RESERVE, "repeat"), REFUND, READ)
+    assert {str(trial.then.step) for trial in sequels.after(attempt, buy)[0]} == {READ}

@@ -116,7 +116,7 @@ def explore(monkeypatch):
     for module in (attempter, deployment, injector, judge, replayer, search):
         monkeypatch.setattr(module, "_CLOCK", SimpleNamespace(monotonic=now))
 
-    async def run(model, *replays, ledger=None, time_limit_s=0):
+    async def run(model, *replays, ledger=None, time_limit_s=0, milestones=lambda _: None):
         for module, part in (
             (deployment, "Recorder"),
             (deployment, "Recovery"),
@@ -137,6 +137,7 @@ def explore(monkeypatch):
         preview = Mock(new_crashes=model.new_crashes, restart=model.restart, volume_obstacles=dict)
         preview.await_health.return_value = ""
         subject = explorer.Explorer(scope, preview, lambda: model.redeploy() or scope)
+        subject.progress.report = milestones
         await subject.run()
         exploration = subject.exploration
         accused = {t.cell[1] for f in exploration.findings() for t in (f.trial, *f.similar)}
@@ -457,3 +458,24 @@ async def test_writes_that_went_with_a_replaced_preview_are_not_called_lost(expl
     _, _, exploration = await explore(model, ledger=model)
     kinds = [symptom.kind for finding in exploration.findings() for symptom in finding.symptoms]
     assert (kinds, exploration.damage) == (["no-recovery"], [])
+
+
+@pytest.mark.parametrize("is_repaired", [False, True])
+async def test_lasting_damage_from_a_single_failure_is_printed_before_any_combination(
+    explore, is_repaired
+):
+    events = []
+
+    class Logged(Model):
+        def fail(self, failure):
+            events.append(failure)
+            super().fail(failure)
+            if is_repaired and failure in self.bugs:
+                asyncio.get_running_loop().call_later(28, self.damaged.remove, self.sent[-1])
+
+    model = Logged("429")
+    model.takes_id = True
+    await explore(model, milestones=events.append)
+    early = [event for event in events[: events.index("resend")] if event.startswith("So far")]
+    assert len(early) == (0 if is_repaired else 1)
+    assert all(text.startswith("So far: When POST /print returned 429") for text in early)
