@@ -18,6 +18,7 @@ from nomadpy.chaos.busiest_paths import busiest_requests
 from nomadpy.chaos.experiment.abort_conditions import Condition
 from nomadpy.chaos.experiment.guardian import Fault
 from nomadpy.chaos.experiment.invariant import Invariant
+from nomadpy.chaos.experiment.landing_pages import LandingPages
 from nomadpy.chaos.experiment.ledger import MAX_RUNNING, WRITE, CommandLedger, command_failure
 from nomadpy.chaos.experiment.objectives import Objective
 from nomadpy.chaos.experiment.outcome import Criteria
@@ -416,7 +417,7 @@ def _settings(
         for text in (options.write, options.verify)
     )
     ledger = CommandLedger(
-        functools.partial(ledger_request, write) if write else options.write,
+        functools.partial(ledger_request, write, pages=LandingPages()) if write else options.write,
         functools.partial(ledger_request, verify) if verify else options.verify,
         first_id=SystemClock().now_ns() // 1000,
         timeout_s=options.template.timeout_s,

@@ -16,6 +16,7 @@ from urllib.parse import urljoin, urlsplit
 import aiohttp
 import msgspec
 
+from nomadpy.chaos.experiment.landing_pages import LandingPages
 from nomadpy.chaos.experiment.ledger import WRITE, CommandLedger, command_failure
 from nomadpy.chaos.experiment.verdict import TRAFFIC
 from nomadpy.faults.history import FOREVER, Call, Op
@@ -30,6 +31,7 @@ MAX_LAG_S = 1.0
 """A request that is later than this is skipped, because its latency would measure this machine instead of the service."""
 MAX_REDIRECTS = 5
 OTHER_HOST = "redirect to another host"
+OTHER_PAGE = "redirect to an unusual page"
 UNEXPECTED_BODY = "unexpected body"
 TLS_FAILED = "TLS failed"
 _CHUNK = 1 << 16
@@ -145,19 +147,21 @@ async def send_probe(client: aiohttp.ClientSession, target: Target) -> str:
     return failure
 
 
-async def ledger_request(target: Target, write_id: str, max_bytes: int) -> tuple[str, bytes]:
-    """With `target` bound, implements `ledger.Request`."""
+async def ledger_request(
+    target: Target, write_id: str, max_bytes: int, *, pages: LandingPages | None = None
+) -> tuple[str, bytes]:
+    """With `target` bound, implements `ledger.Request`. pages: for a write, where a redirect may lead."""
     async with session() as client:
-        return await _fetch(client, target.with_id(write_id), max_bytes)
+        return await _fetch(client, target.with_id(write_id), max_bytes, pages)
 
 
 async def _fetch(
-    client: aiohttp.ClientSession, target: Target, max_bytes: int
+    client: aiohttp.ClientSession, target: Target, max_bytes: int, pages: LandingPages | None = None
 ) -> tuple[str, bytes]:
     """Follow redirects within the host, because a proxy sends them even while the service is down."""
     try:
         async with asyncio.timeout(target.timeout_s):
-            for _ in range(MAX_REDIRECTS + 1):
+            for redirects in range(MAX_REDIRECTS + 1):
                 body = bytearray()
                 async with await _send(client, target) as response:
                     async for chunk in response.content.iter_chunked(_CHUNK):
@@ -167,6 +171,11 @@ async def _fetch(
                 status, location = response.status, response.headers.get("Location")
                 if status in target.statuses or not (300 <= status < 400 and location):
                     is_good = status in target.statuses if target.statuses else status < 400
+                    is_usual = (
+                        pages is None or not is_good or pages.is_usual(target.method, target.url)
+                    )
+                    if redirects and not is_usual:
+                        return OTHER_PAGE, b""
                     return "" if is_good else f"status {status}", bytes(body)
                 url = urljoin(target.url, location)
                 if urlsplit(url).hostname != urlsplit(target.url).hostname:
