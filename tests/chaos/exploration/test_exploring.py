@@ -13,7 +13,12 @@ from tests.support.compose_site import App
 from tests.support.docker_daemon import IMAGE
 from tests.support.docs.doc_blocks import ROOT
 from tests.support.faults.exploring import RUNS, explore, timed_exploration
-from tests.support.faults.order_project import node_project, order_project, race_project
+from tests.support.faults.order_project import (
+    node_project,
+    order_project,
+    race_project,
+    roster_project,
+)
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -254,10 +259,22 @@ def test_one_command_finds_five_bugs_that_need_two_things(site, tmp_path, debian
 def test_a_race_replays_with_a_diagram_of_both_requests(site, tmp_path, debian, bug, run):
     spec, text = RACES[bug]
     app = race_project(site, tmp_path / f"{bug}{run}", debian, RACES)
-    (finding,) = explore(app, f"-replay={spec}", "-verify-timeout=3s", status=1)["Findings"]
+    flags = (f"-replay={spec}", "-verify-timeout=3s", "-settle=0.5s")
+    (finding,) = explore(app, *flags, status=1)["Findings"]
     assert text in finding["Summary"]
     requests = [line for line in finding["Diagram"] if line.startswith("|--")]
     assert len(requests) == (1 if bug == "wrong-fallback" else 2)
+
+
+@pytest.mark.long
+def test_write_skew_between_two_different_requests_is_found(site, tmp_path, debian):
+    app = roster_project(site, tmp_path / "skew", debian, ["write-skew"])
+    result = timed_exploration(app, status=1)
+    (finding,) = result["Findings"]
+    assert finding["Replay"] == "delay-reply=web/roster GET /members + send=POST /leave/bob"
+    assert result["Unconfirmed"] == []
+    assert "left nobody on call" in finding["Summary"]
+    explore(app, f"-replay={finding['Replay']}", "-verify-timeout=3s", status=1)
 
 
 @pytest.mark.long

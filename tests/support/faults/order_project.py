@@ -31,6 +31,10 @@ write: POST /tickets?$CHAOS_ID
 verify: GET /tickets
 invariant: GET /audit?$CHAOS_ID
 """
+ROSTER_OPTIONS = """
+probe: ["POST /leave/alice?$CHAOS_ID", "POST /leave/bob?$CHAOS_ID"]
+invariant: GET /audit
+"""
 _NODE_PACKAGES = ("pg@8", "ioredis@6")
 _REDIS = (
     "busybox ln -sf /usr/bin/redis-check-rdb /redis-server; exec /redis-server --protected-mode no"
@@ -105,6 +109,11 @@ def order_project(site, directory, debian, bugs=()):
 def race_project(site, directory, debian, bugs=()):
     services = {role: _python(debian, role, bugs) for role in ("web", "pricing")}
     return _project(site, directory, "race_shop.py", RACE_OPTIONS, services | _databases(debian))
+
+
+def roster_project(site, directory, debian, bugs=()):
+    services = {role: _python(debian, role, bugs) for role in ("web", "roster")}
+    return _project(site, directory, "on_call_roster.py", ROSTER_OPTIONS, services)
 
 
 def queue_project(site, directory, debian):

@@ -19,6 +19,7 @@ from nomadpy.chaos.exploration.attempts import (
 from nomadpy.chaos.exploration.calls import OVERLAPPING, Step, markers_of
 from nomadpy.chaos.exploration.execution import overlaps
 from nomadpy.chaos.exploration.execution.sender import QUIET_S, TIMEOUT, Sender, gap_s
+from nomadpy.chaos.exploration.requests import Request
 from nomadpy.chaos.exploration.trials import KILL, KILL_BEFORE, RESEND_CONCURRENTLY, Trial
 from nomadpy.faults.relay.messages import DROP, NO_REPLY
 from nomadpy.runtime.clock import SystemClock
@@ -56,9 +57,9 @@ class Runner:
         """
         deadline_s = _CLOCK.monotonic() + self._timeout_s
         others = Attempt(None)
-        if recording.prelude:
-            await self._sender.send(recording.prelude, others)
-            await asyncio.sleep(gap_s(self._recordings[recording.prelude.name]))
+        if prelude := self._prelude_of(recording, trial):
+            await self._sender.send(prelude, others)
+            await asyncio.sleep(gap_s(self._recordings[prelude.name]))
         while True:
             attempt = Attempt(trial)
             await self._run(recording, attempt, is_patient=is_patient, is_evidence=is_evidence)
@@ -69,6 +70,12 @@ class Runner:
                 return attempt
             others = attempt
             await asyncio.sleep(_EXPIRY_POLL_S)
+
+    def _prelude_of(self, recording: Recording, trial: Trial) -> Request | None:
+        """A race can depend on what the previous request left behind, so it always starts as it was recorded."""
+        if recording.prelude or not trial.is_overlap or recording.awaits_miss(trial.step):
+            return recording.prelude
+        return None if self._sender.last_name == recording.request.name else recording.request
 
     async def _run(
         self, recording: Recording, attempt: Attempt, *, is_patient: bool, is_evidence: bool

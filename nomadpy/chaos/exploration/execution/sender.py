@@ -38,6 +38,8 @@ class Sender:
         self.ids = itertools.count(_CLOCK.now_ns() // 1000, _ID_STRIDE)
         self.recent_ids = deque[int](maxlen=MAX_WATCHED)
         self.sent = 0
+        self.last_name = ""
+        """The name of the request that was sent last."""
         self.background: set[Call] = set()
 
     async def send(
@@ -46,6 +48,7 @@ class Sender:
         """Send a request, by default with a new ID, and return why it failed or ""."""
         request_id = request_id or next(self.ids)
         self.sent += 1
+        self.last_name = request.name
         if request_id not in attempt.ids:
             attempt.ids.append(request_id)
             self.recent_ids.append(request_id)
