@@ -217,8 +217,8 @@ class Follower:
         )
         if is_crashing:
             self._report_once(
-                "A task keeps exiting. In case it needs another service first, the deployment can wait until its "
-                f"deadlines, 5 to 10 minutes by default. To end it now, run: {fail}"
+                "A task keeps exiting. In case it needs another service first, the deployment continues until "
+                f"the task's restarts or its deadlines run out. To end it now, run: {fail}"
             )
         for alloc in failed:
             if alloc.get("NextAllocation") or not (error := permanent_error(alloc)):

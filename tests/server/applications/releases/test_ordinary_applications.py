@@ -111,6 +111,15 @@ def test_the_only_user_finds_a_bug_on_a_path_without_earlier_requests(shape, ver
     assert watch(rates, status, shape=shape, visitors=1).verdict == verdict
 
 
+def test_a_provider_that_was_flaky_and_has_recovered_excuses_no_errors():
+    def status(path, now_s, is_new):
+        was_flaky = -85 <= now_s < -25 and now_s % 10 < 4
+        is_broken = is_new and now_s % 3 == 0
+        return 500 if path == ORDERS and (was_flaky or is_broken) else 200
+
+    assert watch({FRONT_PAGE: 2, ORDERS: 1}, status).verdict != "pass"
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_a_path_that_fails_a_quarter_of_the_time_does_not_pass(seed):
     chance = random.Random(seed)

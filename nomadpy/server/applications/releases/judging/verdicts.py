@@ -83,6 +83,8 @@ class Judge:
             if reason := self._trials[job_id].add(observation):
                 failure = ReleaseFailure(cause="requests", reason=reason, job_id=job_id)
                 judgment = Judgment("fail", failure)
+        if judgment.failure:
+            self._watch.notes.pop(OUTAGE_NOTE, None)
         notes = (trial.note for trial in self._trials.values() if trial.note)
         self.judgment = judgment._replace(
             trials={job_id: trial.trial for job_id, trial in self._trials.items()},

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import operator
 import statistics
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -34,6 +35,7 @@ _BASELINE_S = 300
 _MAX_PATHS = 50
 _RATIO_REQUESTS = 50
 _OUTAGE_REQUESTS = 5
+_LUCK = 0.002
 _LATEST_REQUESTS = 3
 """This many of a path's last requests show whether it works or fails."""
 _USUAL_REQUESTS = 10
@@ -92,10 +94,20 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
 
 
 def _usual_ratio(errors: Sequence[bool]) -> float:
-    """Return the share of errors, apart from long runs of them. An outage that has ended must not make errors look usual."""
+    """Return the share of errors, apart from long runs of them. Trouble that has ended must not make errors look usual."""
     runs = (list(run) for _, run in itertools.groupby(errors))
     usual = [each for run in runs if not (run[0] and len(run) >= _OUTAGE_REQUESTS) for each in run]
+    if _have_ended(usual):
+        return 0
     return min(sum(part) / max(len(part), 1) for part in (usual, usual[-_RATIO_REQUESTS:]))
+
+
+def _have_ended(errors: Sequence[bool]) -> bool:
+    """Whether the successes since the last error are too many to be luck, at the rate of errors just before them."""
+    successes = len(list(itertools.takewhile(operator.not_, reversed(errors))))
+    before = errors[: len(errors) - successes][-_RATIO_REQUESTS:]
+    # One more success keeps a short history from suggesting that every request fails.
+    return (1 - statistics.fmean([*before, False])) ** successes < _LUCK
 
 
 def representative(
