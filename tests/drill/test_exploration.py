@@ -7,16 +7,12 @@ import pytest
 
 from tests.support.drill.default_site import default_site
 from tests.support.drill.reference_applications import Django, OnCluster, WordPress
+from tests.support.faults.reference_project import OPTIONS, WORDPRESS_SETUP
 from tests.support.waiting import wait
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 
 HANG_S = 11
-OPTIONS = {"write": "POST /items?number=$CHAOS_ID", "verify": "GET /items", "verify-timeout": "10s"}
-INSTALL = (
-    "POST /wp-admin/install.php?step=2 weblog_title=Shop&user_name=owner&admin_email=owner@example.org"
-    "&admin_password=preview&admin_password2=preview&pw_weak=1"
-)
 
 
 @pytest.fixture(scope="module")
@@ -84,7 +80,7 @@ def test_django_only_lacks_timeouts(platform):
 
 def test_wordpress_stores_a_post_twice_when_a_reply_is_lost(platform):
     wordpress = WordPress(platform)
-    findings = explore(wordpress, fails=True, setup=INSTALL)
+    findings = explore(wordpress, fails=True, setup=WORDPRESS_SETUP)
     check_missing_timeouts(wordpress, findings, {"nginx/wordpress", "wordpress/db"})
     duplicates = [spec for spec, kinds in findings.items() if "duplicated-write" in kinds]
     assert "lose-reply=wordpress/db INSERT wp_posts" in duplicates

@@ -77,6 +77,7 @@ PARTS = {
     "agent": "agent/*",
     "resilience-previews": "chaos/test_celery.py chaos/test_previews.py",
     "exploration-correct": "chaos/exploration/test_correct_applications.py",
+    "exploration-reference": "chaos/exploration/test_reference_applications.py",
     "exploration": "chaos/exploration/*",
     "resilience": "chaos/*",
     "faults": "faults/* jepsen/*",
