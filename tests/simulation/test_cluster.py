@@ -4,15 +4,12 @@ tests/support/selection.py chooses the seeds. Replay a failure with `./run sim -
 seed to FAILED once it is fixed.
 """
 
-import concurrent.futures
-import multiprocessing
-import os
-
 import pytest
 
 from nomadpy.simulator.faults import DOWNGRADE, KINDS, UPGRADE
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
+from tests.support.simulation.seed_pool import run_seeds
 
 FAILED: tuple[int, ...] = ()
 SEEDS = selection.seeds(300 if selection.LONG else 2, failed=FAILED)
@@ -21,9 +18,7 @@ SEEDS = selection.seeds(300 if selection.LONG else 2, failed=FAILED)
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_acknowledged_jobs_reach_their_count_and_no_node_is_overfilled() -> None:
-    fork = multiprocessing.get_context("fork")
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
-        verdicts = list(pool.map(run_seed, SEEDS))
+    verdicts = run_seeds(run_seed, SEEDS)
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
     assert all(v.acknowledged for v in verdicts)

@@ -3,9 +3,6 @@
 A failure names its seed; replay it with `./run sim --graphs --seeds SEED --log debug`, and add it to FAILED when it is fixed.
 """
 
-import concurrent.futures
-import multiprocessing
-import os
 from typing import Any
 
 import pytest
@@ -13,6 +10,7 @@ import pytest
 from nomadpy.scheduler import service_scheduler, waiting_groups
 from nomadpy.simulator.scenario import Verdict, run_seed
 from tests.support import selection
+from tests.support.simulation.seed_pool import run_seeds
 
 # A dispatch token returned a job that a snapshot restore had removed.
 FAILED: tuple[int, ...] = (4,)
@@ -26,9 +24,7 @@ def _graphs(seed: int) -> Verdict:
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_jobs_respect_dependencies_and_queue_limits_and_eventually_run() -> None:
-    fork = multiprocessing.get_context("fork")
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
-        verdicts = list(pool.map(_graphs, SEEDS))
+    verdicts = run_seeds(_graphs, SEEDS)
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
 

@@ -4,10 +4,7 @@ tests/support/selection.py chooses the seeds. Replay a failure with `./run sim -
 add its seed to FAILED once it is fixed.
 """
 
-import concurrent.futures
 import functools
-import multiprocessing
-import os
 
 import pytest
 
@@ -16,6 +13,7 @@ from nomadpy.scheduler.placement.cluster import NodeState
 from nomadpy.simulator.scenario import run_seed
 from nomadpy.state.tables import quotas
 from tests.support import selection
+from tests.support.simulation.seed_pool import run_seeds
 
 FAILED: tuple[int, ...] = (862913,)
 # This one has enough evictions, whichever other seeds are chosen.
@@ -26,9 +24,7 @@ SEEDS = [MANY_EVICTIONS, *selection.seeds(60 if selection.LONG else 1, failed=FA
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_no_placeable_job_waits_and_no_node_is_overcommitted() -> None:
-    fork = multiprocessing.get_context("fork")
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
-        verdicts = list(pool.map(functools.partial(run_seed, crowded=True), SEEDS))
+    verdicts = run_seeds(functools.partial(run_seed, crowded=True), SEEDS)
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
     assert sum(v.evicted for v in verdicts) > 5 * len(SEEDS)

@@ -4,10 +4,7 @@ tests/support/selection.py chooses the seeds. Replay a failure with `./run sim -
 and add its seed to FAILED once it is fixed.
 """
 
-import concurrent.futures
 import functools
-import multiprocessing
-import os
 from collections.abc import Callable
 from typing import Any
 
@@ -21,6 +18,7 @@ from nomadpy.agent.runner.task_runner import TaskRunner
 from nomadpy.simulator.cluster import SimServer
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
+from tests.support.simulation.seed_pool import run_seeds
 
 FAILED: tuple[int, ...] = (4, 5, 8, 17, 48, 72, 86, 177, 560, 466807)
 SEEDS = selection.seeds(200 if selection.LONG else 1, failed=FAILED)
@@ -30,9 +28,7 @@ run_real = functools.partial(run_seed, real_agents=True)
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_tasks_run_once_where_servers_want_them_and_leave_nothing_behind() -> None:
-    fork = multiprocessing.get_context("fork")
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
-        verdicts = list(pool.map(run_real, SEEDS))
+    verdicts = run_seeds(run_real, SEEDS)
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
     assert sum(v.acknowledged for v in verdicts) > 15 * len(SEEDS)

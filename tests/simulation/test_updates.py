@@ -4,16 +4,14 @@ tests/support/selection.py chooses the seeds. Replay one with `./run sim --seeds
 FAILED when it is fixed.
 """
 
-import concurrent.futures
 import functools
-import multiprocessing
-import os
 
 import pytest
 
 from nomadpy.server.workloads.deployments import rollback
 from nomadpy.simulator.scenario import run_seed
 from tests.support import selection
+from tests.support.simulation.seed_pool import run_seeds
 
 FAILED: tuple[int, ...] = (12, 32, 162685, 674652)
 SEEDS = selection.seeds(60 if selection.LONG else 1, failed=FAILED)
@@ -22,9 +20,7 @@ SEEDS = selection.seeds(60 if selection.LONG else 1, failed=FAILED)
 @pytest.mark.slow
 @pytest.mark.seeded
 def test_every_deployment_ends_and_a_rollback_lands_on_the_last_stable_version() -> None:
-    fork = multiprocessing.get_context("fork")
-    with concurrent.futures.ProcessPoolExecutor(os.cpu_count(), fork) as pool:
-        verdicts = list(pool.map(functools.partial(run_seed, updates=True), SEEDS))
+    verdicts = run_seeds(functools.partial(run_seed, updates=True), SEEDS)
     bad = [f"seed {v.seed}: {v.violation} (faults: {v.faults})" for v in verdicts if v.violation]
     assert not bad, "\n".join(bad)
 
