@@ -164,7 +164,7 @@ class TrafficBaseline(Wire, frozen=True, kw_only=True):
     failing_paths: tuple[str, ...] = ()
     medians_ms: dict[str, int] = _empty()
     path_error_ratios: dict[str, float] | msgspec.UnsetType = msgspec.UNSET
-    """Those of its working paths that had server errors. A cluster whose upgrade is not finalized leaves it out."""
+    """Each working path's share of server errors, or its service's if that is higher, unless both are 0. A cluster whose upgrade is not finalized leaves it out."""
 
 
 class Baseline(Wire, frozen=True, kw_only=True):

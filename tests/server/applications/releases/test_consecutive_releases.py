@@ -9,6 +9,8 @@ from nomadpy.feature_state.releases.releases import of_stack
 from nomadpy.models.image_pins import PIN_KEY, ImagePin
 from nomadpy.server.storage.images.variables import wanted_origins
 from tests.support.server.release_site import application, site
+from tests.support.server.release_site import web as web_service
+from tests.support.server.release_world import service
 
 
 def stack_of(web, worker):
@@ -47,6 +49,18 @@ async def test_a_release_answers_for_all_changes_since_the_last_one_that_passed(
         await running.wait()
         assert verdicts(running) == ["pass", "unknown", last]
         assert running.running() == {"web": [versions[0]], "worker": [versions[1]]}
+
+
+async def test_a_database_that_stayed_after_a_failure_does_not_prevent_the_next_experiment():
+    async with site() as running:
+        await running.up(web_service(1), service("db", 1, volume="a"))
+        await asyncio.sleep(15)
+        await running.up(web_service(2, "fails-soon"), service("db", 2, volume="a"), until="done")
+        assert running.running() == {"web": [1], "db": [2]}
+        await asyncio.sleep(15)
+        await running.up(web_service(3), service("db", 2, volume="a"))
+        running.outage_until_s = running.now_s + 60
+        assert (await running.wait()).verdict == "pass"
 
 
 async def test_the_crashes_of_a_backend_from_the_previous_release_are_no_outside_outage():

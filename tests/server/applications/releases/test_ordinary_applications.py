@@ -31,6 +31,9 @@ def watch(rates, status, *, shape="routed", visitors=20, seed=0, fields=lambda _
             per_s = rate(now_s) if callable(rate) else rate
             for _ in range(int((now_s + 101) * per_s) - int((now_s + 100) * per_s)):
                 instance = chance.choice(instances)
+                front = "new" if shape == "own-proxy" else instance
+                if shape == "two-tiers":
+                    front = chance.choice(instances)
                 yield LoggedRequest(
                     time=0,
                     namespace="default",
@@ -39,7 +42,7 @@ def watch(rates, status, *, shape="routed", visitors=20, seed=0, fields=lambda _
                     method=method,
                     path=path,
                     status=status(name, now_s, instance == "new"),
-                    alloc_id="new" if shape == "own-proxy" else instance,
+                    alloc_id=front,
                 )
 
     earlier = [request for now_s in range(-100, 0) for request in requests_at(now_s, ["old"])]
@@ -47,15 +50,19 @@ def watch(rates, status, *, shape="routed", visitors=20, seed=0, fields=lambda _
     release = StackRelease(id="r", namespace="default", stack="app")
     judge = Judge(ReleaseEvidence(release=release, baseline=baseline, trials={}, observations=()))
     idle = "impossible" if shape == "volume" else "none"
+
+    def has_worked(service, path):
+        return path in baseline.traffic[service].working_paths
+
     for now_s in range(200):
         has_control = judge.judgment.needs_control
         requests = list(requests_at(now_s, ["new", "old"] if has_control else ["new"]))
         observation = Observation(
             time=now_s * SECOND,
             stage="watch",
-            tallies=tallies_of(requests, {"new": "web", "old": "web"}, {"old"}, lambda *_: False),
+            tallies=tallies_of(requests, {"new": "web", "old": "web"}, {"old"}, has_worked),
             control="serving" if has_control else idle,
-            has_backend_control=shape == "own-proxy",
+            has_backend_control=shape in ("own-proxy", "two-tiers"),
             **fields(now_s),
         )
         judge.add(observation)
@@ -109,6 +116,24 @@ def test_the_only_user_finds_a_bug_on_a_path_without_earlier_requests(shape, ver
 
     rates = {FRONT_PAGE: 0.2, ORDERS: lambda now_s: 0.5 if now_s >= 0 else 0}
     assert watch(rates, status, shape=shape, visitors=1).verdict == verdict
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("shape", ["routed", "volume"])
+@pytest.mark.parametrize(
+    ("bug", "typos", "verdict"),
+    [("logins", 0.3, "fail"), ("orders", 0.3, "fail"), (None, 0.3, "pass"), (None, 0.5, "pass")],
+)
+def test_wrong_passwords_neither_hide_a_bug_nor_look_like_one(shape, bug, typos, verdict, seed):
+    chance = random.Random(seed)
+
+    def status(path, now_s, is_new):
+        if path == "POST /login":
+            return 401 if (is_new and bug == "logins") or chance.random() < typos else 303
+        return 500 if is_new and bug == "orders" and path == ORDERS and now_s % 2 else 200
+
+    rates = {FRONT_PAGE: 1, ORDERS: 1, "POST /login": 1}
+    assert watch(rates, status, shape=shape, seed=seed).verdict == verdict
 
 
 def test_a_provider_that_was_flaky_and_has_recovered_excuses_no_errors():
@@ -174,3 +199,14 @@ def test_a_bug_is_found_behind_a_proxy_once_the_outage_that_hid_it_has_ended():
         return 500 if 0 <= now_s < 15 or (is_new and path == ORDERS) else 200
 
     assert watch({FRONT_PAGE: 3, ORDERS: 2}, status, shape="own-proxy").verdict == "fail"
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize(("cause", "verdict"), [("backend", "fail"), ("outage", "pass")])
+def test_a_front_end_control_that_calls_the_new_backend_does_not_excuse_it(cause, verdict, seed):
+    def status(path, now_s, is_new):
+        is_broken = is_new if cause == "backend" else 0 <= now_s < 70
+        return 500 if is_broken and path == ORDERS else 200
+
+    rates = {FRONT_PAGE: 2, ORDERS: 0.6}
+    assert watch(rates, status, shape="two-tiers", seed=seed).verdict == verdict

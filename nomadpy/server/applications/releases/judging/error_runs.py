@@ -8,6 +8,9 @@ from nomadpy.models.stacks.observations import Tally
 from nomadpy.server.applications.releases.judging.statuses import GATEWAY_ERRORS, STARTING_S
 
 LASTING_ERRORS = 10
+_LASTING_CLIENT_ERRORS = 15
+"""A path may have rejected up to half of its requests before, so chance alone can produce ten in a row."""
+_SUSPICIOUS_CLIENT_ERRORS = 4
 _LASTING_S = 8
 _LASTING_EXCESS = 5
 _SUSPICIOUS_EXCESS = 2
@@ -90,12 +93,13 @@ class ErrorRun:
 
     def is_suspicious(self) -> bool:
         """Whether the watch has to wait for more requests."""
-        has_just_failed = self.streak > 0 and self._status >= 500
+        has_just_failed = self.streak >= (1 if self._status >= 500 else _SUSPICIOUS_CLIENT_ERRORS)
         return has_just_failed or self._excess(self.requests, self.errors) >= _SUSPICIOUS_EXCESS
 
     def is_lasting(self, now_s: float) -> bool:
         """Whether the errors still occur, and have gone on for long enough to act on."""
-        if len(self._proven_s) < LASTING_ERRORS or now_s - self.last_error_s > _LASTING_S:
+        needed = LASTING_ERRORS if self._status >= 500 else _LASTING_CLIENT_ERRORS
+        if len(self._proven_s) < needed or now_s - self.last_error_s > _LASTING_S:
             return False
         # Stray errors before and after a short burst must not make it look long.
         span_s = self._proven_s[-1 - _STRAY_ERRORS] - self._proven_s[_STRAY_ERRORS]

@@ -45,13 +45,21 @@ class Experiment:
         self._follow_path(observation)
         is_lasting = symptom is not None and symptom.is_lasting
         # Errors on another path, such as one that has always failed, say nothing about this one.
-        path = None if self._is_about_url else self.symptom.path
+        path = None if self._is_about_url else self.symptom.path or self.symptom.subject
+        old_errors = max(
+            (entry.old_errors(path) for entry in self._comparisons.values()), default=0
+        )
+        # A front end's control also calls the new instances of its backend, so their errors look like its own.
+        is_attributable = not (observation.has_backend_control and self.symptom.path)
         self.is_shared = is_lasting and (
             any(kind_of(page) == "outage" for page in observation.pages)
-            or any(entry.old_errors(path) >= _SHARED_ERRORS for entry in self._comparisons.values())
+            or (is_attributable and old_errors >= _SHARED_ERRORS)
             or self._errors == self._requests >= _TELLING_ERRORS
         )
-        is_due = now_s - self._since_s >= max(_EXPERIMENT_S, patience_s) and not self._pages_since_s
+        # The next experiment would start over, so a promising one gets longer than a first instance.
+        is_due = (
+            now_s - self._since_s >= max(_EXPERIMENT_S, 2 * patience_s) and not self._pages_since_s
+        )
         is_partly_failing = 0 < self._errors < self._requests or self._mixed_intervals > 0
         # Once the path works again, any other symptom needs an experiment of its own.
         is_cured = (symptom is None or self._has_recovered) and not is_partly_failing

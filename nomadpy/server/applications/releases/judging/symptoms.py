@@ -43,6 +43,8 @@ class Symptom(NamedTuple):
     """A URL or a path whose requests have all been failing, if there is one."""
     is_older: bool = False
     """It began before the release, so only an experiment can show that the release keeps it going."""
+    subject: str | None = None
+    """The path that it is about, even if some of its requests succeed."""
 
 
 class Symptoms:
@@ -97,15 +99,15 @@ class Symptoms:
     def _new_run(self, service: str, path: str | None) -> ErrorRun:
         """Where a path's usual share of errors is unknown, as it is for client errors, all of its requests must fail."""
         before = self._traffic.get(service, TrafficBaseline())
-        limit = clearly_above(before.error_ratio, _RATIO_MARGIN)
         if path is None:
+            limit = clearly_above(before.error_ratio, _RATIO_MARGIN)
             if before.requests < _BASELINE_REQUESTS:
                 limit = max(limit, _UNKNOWN_RATIO_LIMIT)
             return ErrorRun(limit, client_limit=limit)
         if path not in self._working or before.path_error_ratios is UNSET:
             return ErrorRun(limit=1, client_limit=1)
-        own_limit = clearly_above(before.path_error_ratios.get(path, 0), _RATIO_MARGIN)
-        return ErrorRun(max(limit, own_limit), client_limit=1)
+        limit = clearly_above(before.path_error_ratios.get(path, 0), _RATIO_MARGIN)
+        return ErrorRun(limit, client_limit=1)
 
     def _of_urls(self, observation: Observation, now_s: float) -> Iterator[Symptom]:
         failing = observation.failing_urls
@@ -127,10 +129,12 @@ class Symptoms:
         for (service, path), run in ranked:
             is_lasting = run.is_lasting(now_s)
             if is_lasting or run.is_suspicious():
-                subject = f"for {path}" if path else f'to service "{service}"'
-                text = f"{run.errors} of the last {run.requests} requests {subject} failed"
+                target = f"for {path}" if path else f'to service "{service}"'
+                text = f"{run.errors} of the last {run.requests} requests {target} failed"
                 broken = path if run.is_total else None
-                yield Symptom(text, is_lasting, broken, is_older=path in self._outages)
+                yield Symptom(
+                    text, is_lasting, broken, is_older=path in self._outages, subject=path
+                )
 
 
 def _is_broken(run: ErrorRun) -> bool:

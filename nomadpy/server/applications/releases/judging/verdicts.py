@@ -218,5 +218,6 @@ class _Watch:
             self._symptoms.forget_partial_failures()
         if experiment.is_over:
             self._experiment = None
+            self._symptom_s = 0
             self._suspect(experiment.symptom.text, QUIET_S)
         return experiment.failure

@@ -38,8 +38,9 @@ _OUTAGE_REQUESTS = 5
 _LUCK = 0.002
 _LATEST_REQUESTS = 3
 """This many of a path's last requests show whether it works or fails."""
+_MIN_SUCCESSES = 5
 _USUAL_REQUESTS = 10
-"""A path also works if all but two of this many have succeeded."""
+"""A path is flaky if more than two of its last requests, up to this many, got a server error."""
 
 
 async def with_baseline(
@@ -65,32 +66,38 @@ def traffic_baseline(requests: Sequence[LoggedRequest]) -> TrafficBaseline:
         by_path[path_name_of(request)].append(request)
     failing, medians_ms = set(), {}
     for path in sorted(by_path, key=lambda path: -len(by_path[path]))[:_MAX_PATHS]:
-        latest = by_path[path][-_LATEST_REQUESTS:]
-        successes = [request.status < 400 for request in by_path[path][-_USUAL_REQUESTS:]]
-        if all(request.failed for request in latest):
+        if all(request.failed for request in by_path[path][-_LATEST_REQUESTS:]):
             failing.add(path)
-        elif (
-            sum(successes[-_LATEST_REQUESTS:]) == _LATEST_REQUESTS
-            or sum(successes) >= _USUAL_REQUESTS - 2
-        ):
+        elif _works(by_path[path][-_RATIO_REQUESTS:]):
             medians_ms[path] = statistics.median_low(each.latency_ms for each in by_path[path])
+    counted = [request for request in requests if path_name_of(request) not in failing]
     errors = [
-        is_error(request.status, counts_client_errors=path in medians_ms)
-        for request in requests
-        if (path := path_name_of(request)) not in failing
+        is_error(request.status, counts_client_errors=path_name_of(request) in medians_ms)
+        for request in counted
     ]
+    # Rejected logins on one path must not excuse server errors on another.
+    server_ratio = _usual_ratio([request.failed for request in counted])
+    path_ratios = {
+        path: max(server_ratio, _usual_ratio([request.failed for request in by_path[path]]))
+        for path in medians_ms
+    }
     return TrafficBaseline(
         requests=len(errors),
         error_ratio=_usual_ratio(errors),
         working_paths=tuple(medians_ms),
         failing_paths=tuple(sorted(failing)),
         medians_ms=medians_ms,
-        path_error_ratios={
-            path: ratio
-            for path in medians_ms
-            if (ratio := _usual_ratio([request.failed for request in by_path[path]]))
-        },
+        path_error_ratios={path: ratio for path, ratio in path_ratios.items() if ratio},
     )
+
+
+def _works(requests: Sequence[LoggedRequest]) -> bool:
+    """Whether a path's last requests have succeeded, or most of them. A login, for example, rejects some."""
+    successes = [request.status < 400 for request in requests]
+    if sum(successes[-_LATEST_REQUESTS:]) == _LATEST_REQUESTS:
+        return True
+    is_flaky = sum(request.failed for request in requests[-_USUAL_REQUESTS:]) > 2
+    return sum(successes) >= _MIN_SUCCESSES and statistics.fmean(successes) > 0.5 and not is_flaky
 
 
 def _usual_ratio(errors: Sequence[bool]) -> float:

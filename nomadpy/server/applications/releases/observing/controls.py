@@ -30,6 +30,7 @@ def controls_for(
     # Other services can call one that declares no port.
     listening = {job_id for job_id, ports in row.baseline.open_ports.items() if ports}
     suspects = row.fallback.digests.keys() - (workers - listening)
+    changed = {step.job_id for step in release.services if step.changed}
     controls = []
     is_complete = True
     for job in jobs:
@@ -38,7 +39,8 @@ def controls_for(
         old = version_for_control(row, job, state, read_variable)
         if old and overlaps(job) and not own_data(job) and _exposure(old) == _exposure(job):
             controls.append(_control(release, old))
-        elif job.id in workers:
+        elif job.id in workers or (old is None and job.id not in changed):
+            # What an earlier failure has left in place would also stay after this one.
             is_complete = False
         else:
             return None
