@@ -73,7 +73,7 @@ class Deployment:
         if self.scope.setup:
             self.progress.activity = "Running -setup"
             if failure := await self.scope.setup.send(0):
-                raise CliError(f"-setup failed ({failure}), so nothing was tried.")
+                raise CliError(f"Cannot use the preview, because -setup failed ({failure}).")
 
     async def restart(self, services: Sequence[str]) -> None:
         """Restart services, which does not count as a crash."""
