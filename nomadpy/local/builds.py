@@ -1,5 +1,6 @@
 """Build images for the cluster's nodes, and upload those that the nodes cannot pull."""
 
+import contextlib
 import copy
 import os
 import re
@@ -9,7 +10,7 @@ import sys
 import tempfile
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 
 from nomadpy.api_client.client import Client
@@ -38,11 +39,14 @@ from nomadpy.local.parallel import Cancellation, Step, run_steps
 from nomadpy.models.image_pins import ImagePin
 from nomadpy.models.images import PREFIX, ImageTarget, runs_on
 from nomadpy.models.registries import parse_image
+from nomadpy.runtime.entropy import SystemEntropy
 from nomadpy.runtime.printable import each_line, one_line
 lazy from nomadpy.local import image_origins
 
 PARALLEL_LIMIT_VARIABLE = "COMPOSE_PARALLEL_LIMIT"
 DEFAULT_PARALLEL_LIMIT = 4
+_PRIVATE_REPOSITORY = "localhost/nomadpy-build"
+"""Each build also gets a unique tag here, because another user of the Docker daemon may move the service's tag at any time."""
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 _ELSEWHERE = f"To build on another machine over SSH, set {BUILD_HOST_VARIABLE}=USER@HOST."
 
@@ -75,6 +79,7 @@ class ImageBuilder:
         self._docker, self._pulled, self._before_upload = builder(build_host), pulled, before_upload
         self._provided: dict[tuple[object, ...], str] = {}
         self._builds: dict[tuple[object, ...], LocalImage] = {}
+        self._private_tags: list[str] = []
         self._uploaded: dict[str, str] = {}
         self._claims, self._upload_lock = BlobClaims(), threading.Lock()
         self._is_concurrent, self._pull = False, pull
@@ -92,15 +97,26 @@ class ImageBuilder:
 
     def build_all(self, sources: Iterable[ImageSource]) -> None:
         """Call this first, because a service may use the tag that a later one builds."""
-        pending = self._pending(source for source in sources if source.build)
+        if not (pending := self._pending(source for source in sources if source.build)):
+            return
         tags = {built.tag for source in pending for built in (source, *source.bases)}
-        with exclusive_tags(tags, self._client.report):
+        with exclusive_tags(tags, self._client.report), self._removing_private_tags():
             self._build_all(pending)
+
+    @contextlib.contextmanager
+    def _removing_private_tags(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            if self._private_tags:
+                with contextlib.suppress(CliError):  # A failed build has created no tag.
+                    self._docker.run("image", "rm", "--no-prune", "--", *self._private_tags)
+                self._private_tags.clear()
 
     def _build_all(self, pending: Sequence[ImageSource]) -> None:
         if len({(source.build, source.dockerfile) for source in pending}) < 2 or _limit() == 1:
             for source in pending:
-                self.provide(source)
+                self._provided[_key(source)] = self._provide(source)
             return
         # A base that is also a service is built and uploaded in one step.
         builds: dict[tuple[object, ...], tuple[ImageSource, str]] = {}
@@ -134,6 +150,7 @@ class ImageBuilder:
 
     def provide(self, source: ImageSource) -> str:
         """Return what a task's `image` is set to."""
+        self.build_all([source])
         if (key := _key(source)) not in self._provided:
             self._provided[key] = self._provide(source)
         return self._provided[key]
@@ -400,8 +417,10 @@ class ImageBuilder:
         """Build an image, unless another service has the same build."""
         key = source.build, source.dockerfile, source.secrets, platform
         if (image := self._builds.get(key)) is None:
-            self._build(source, platform)
-            if (image := self._docker.image(source.tag)) is None:
+            private_tag = f"{_PRIVATE_REPOSITORY}:{SystemEntropy().uuid()}"
+            self._private_tags.append(private_tag)
+            self._build(source, platform, private_tag)
+            if (image := self._docker.image(private_tag)) is None:
                 raise CliError(
                     f"Docker does not have {source.tag} after building it. Use a builder that loads its images."
                 )
@@ -410,7 +429,7 @@ class ImageBuilder:
             self._docker.run("tag", "--", image.id, source.tag)
         return image
 
-    def _build(self, source: ImageSource, platform: str) -> None:
+    def _build(self, source: ImageSource, platform: str, private_tag: str) -> None:
         if shutil.which("docker") is None:
             raise CliError(f"Cannot build {source.name}: the docker command is not on PATH.")
         self._client.report(one_line(f"Building {source.tag}"), "image", source.tag)
@@ -419,13 +438,15 @@ class ImageBuilder:
             self._is_concurrent or isinstance(self._client.listener, Meter)
         )
         meter.advance(valid_name(source.name), "building")
-        flags = [f"--platform={platform}"] if platform and not _own_platform(source) else []
+        flags = [f"--tag={source.tag}", f"--tag={private_tag}"]
+        if platform and not _own_platform(source):
+            flags.append(f"--platform={platform}")
         with tempfile.TemporaryFile() as dockerfile:
             dockerfile.write(source.dockerfile.encode())
             dockerfile.seek(0)
             with (
                 subprocess.Popen(
-                    ["docker", "build", f"--tag={source.tag}", *flags, *source.build],
+                    ["docker", "build", *flags, *source.build],
                     env=self._docker.environment | dict(source.secrets),
                     stdin=dockerfile,
                     stdout=None if is_attached else subprocess.PIPE,

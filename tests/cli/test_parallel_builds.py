@@ -26,8 +26,8 @@ cd "$(dirname "$0")"
 await() { for _ in $(seq 600); do [ -e "$1" ] && return; sleep 0.1; done; exit 9; }
 for last; do :; done
 case $1 in
-    build) tag=${2#--tag=}; echo "$tag" >>builds; eval "$(sed -n 's/^RUN //p')" && touch "$tag.built" ;;
-    image) echo "[{\\"Id\\": \\"$last\\"}]" ;;
+    build) tag=${2#--tag=}; echo "$tag" >>builds; echo "$tag" >"id-${3##*:}"; eval "$(sed -n 's/^RUN //p')" && touch "$tag.built" ;;
+    image) echo "[{\\"Id\\": \\"$(cat "id-${last##*:}" 2>/dev/null || echo "$last")\\"}]" ;;
     save) touch saving; exec sleep 600 ;;
 esac
 """

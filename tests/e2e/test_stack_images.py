@@ -60,7 +60,7 @@ def test_a_shared_build_is_exported_once_and_then_only_where_it_changes(app):
     )
     app.define({"a": service(build="."), "b": service(build=".")})
     output, *exports = up_and_count_exports(app)
-    assert (output.count("Building "), exports) == (1, [1, False])
+    assert (output.count("Building app"), exports) == (1, [1, False])
     before = app.allocations("a")
     assert up_and_count_exports(app)[1:] == (0, False)
     assert app.allocations("a") == before
@@ -87,6 +87,21 @@ def test_a_shared_build_is_exported_once_and_then_only_where_it_changes(app):
     assert "with all layers" not in (app.site.host.data_dir / "agent.log").read_text()
 
 
+def test_a_build_is_deployed_although_another_user_moves_its_tag(app, tmp_path):
+    app.write("Dockerfile", f"FROM {IMAGE}\nCOPY page /\n")
+    app.write("page", "own")
+    app.define({"web": service(build=".")})
+    docker = shutil.which("docker")
+    wrapper = tmp_path / "bin/docker"
+    wrapper.parent.mkdir()
+    move = f'[ "$1" != build ] || {docker} tag {IMAGE} {app.name}-web'
+    wrapper.write_text(f'#!/bin/sh\n{docker} "$@" || exit\n{move}\n')
+    wrapper.chmod(0o755)
+    app.cli("up", PATH=f"{wrapper.parent}:{os.environ['PATH']}")
+    assert app.sh("web", "cat /page") == "own"
+    assert "nomadpy-build" not in app.run("docker", "images")
+
+
 def test_distinct_builds_overlap_and_send_their_common_layer_once(app):
     app.write("base/Dockerfile", f"FROM {IMAGE}\nCOPY Dockerfile /{app.name}\n")
     app.run("docker", "build", "--tag=common:1", "base")
@@ -94,8 +109,8 @@ def test_distinct_builds_overlap_and_send_their_common_layer_once(app):
         app.write(f"{name}/Dockerfile", "FROM common:1\nCOPY page /\n")
         app.write(f"{name}/page", f"{app.name} {name}")
     app.define({name: service(build=name) for name in "ab"})
-    output = app.cli("up")
-    assert output.rindex("Building ") < output.index("Uploaded ")
+    output = app.cli("up", "-verbose")
+    assert output.rindex("Building app") < output.index("Uploaded ")
     assert f"[{app.name}-b] " in output
     assert output.count("sent 1 of ") == 1
     for name in "ab":
