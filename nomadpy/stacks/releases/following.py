@@ -42,6 +42,7 @@ class ReleaseFollower:
         self._reported: set[str] = set()
         self._has_explained = False
         self._has_seen_watch = False
+        self._doubt: str | None = None
 
     def follow(self) -> int:
         """Return 0 if the release is deployed, 1 once it has failed and any revert has ended, or NOT_PLACED."""
@@ -128,8 +129,10 @@ class ReleaseFollower:
             self._client.report(
                 f"Watching the release for {seconds}s, or longer if anything is suspicious.", "step"
             )
-        elif release.phase == "watch" and release.doubt:
-            self._report_once(one_line(f"The watch continues, because {release.doubt}."))
+        elif release.phase == "watch" and (doubt := release.doubt or None) != self._doubt:
+            self._doubt = doubt
+            text = f"The watch continues, because {doubt}." if doubt else "Watching the release."
+            self._client.report(one_line(text), "step")
         elif release.phase == "revert" and "revert" not in self._reported:
             self._reported.add("revert")
             self._client.report("Waiting for the revert to finish.", "step")

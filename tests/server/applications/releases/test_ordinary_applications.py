@@ -136,6 +136,20 @@ def test_wrong_passwords_neither_hide_a_bug_nor_look_like_one(shape, bug, typos,
     assert watch(rates, status, shape=shape, seed=seed).verdict == verdict
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_the_usual_conflicts_of_a_control_do_not_excuse_server_errors(seed):
+    chance = random.Random(seed)
+
+    def status(path, _now_s, is_new):
+        if path != ORDERS:
+            return 200
+        if is_new and chance.random() < 0.45:
+            return 500
+        return 409 if chance.random() < 0.25 else 200
+
+    assert watch({FRONT_PAGE: 1, ORDERS: 1}, status, seed=seed).verdict == "fail"
+
+
 def test_a_provider_that_was_flaky_and_has_recovered_excuses_no_errors():
     def status(path, now_s, is_new):
         was_flaky = -85 <= now_s < -25 and now_s % 10 < 4

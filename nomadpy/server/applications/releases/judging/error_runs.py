@@ -52,7 +52,8 @@ class ErrorRun:
         return self.streak >= _TOTAL_SHARE * self.errors
 
     @property
-    def _status(self) -> int:
+    def status(self) -> int:
+        """The most frequent status among the errors."""
         return max(self.statuses, key=self.statuses.__getitem__, default=0)
 
     def add(
@@ -93,18 +94,18 @@ class ErrorRun:
 
     def is_suspicious(self) -> bool:
         """Whether the watch has to wait for more requests."""
-        has_just_failed = self.streak >= (1 if self._status >= 500 else _SUSPICIOUS_CLIENT_ERRORS)
+        has_just_failed = self.streak >= (1 if self.status >= 500 else _SUSPICIOUS_CLIENT_ERRORS)
         return has_just_failed or self._excess(self.requests, self.errors) >= _SUSPICIOUS_EXCESS
 
     def is_lasting(self, now_s: float) -> bool:
         """Whether the errors still occur, and have gone on for long enough to act on."""
-        needed = LASTING_ERRORS if self._status >= 500 else _LASTING_CLIENT_ERRORS
+        needed = LASTING_ERRORS if self.status >= 500 else _LASTING_CLIENT_ERRORS
         if len(self._proven_s) < needed or now_s - self.last_error_s > _LASTING_S:
             return False
         # Stray errors before and after a short burst must not make it look long.
         span_s = self._proven_s[-1 - _STRAY_ERRORS] - self._proven_s[_STRAY_ERRORS]
         is_clear = self.is_total or self._excess(self.requests, self.errors) >= _LASTING_EXCESS
-        return is_clear and span_s >= (STARTING_S if self._status in GATEWAY_ERRORS else _LASTING_S)
+        return is_clear and span_s >= (STARTING_S if self.status in GATEWAY_ERRORS else _LASTING_S)
 
     def _excess(self, requests: int, errors: int) -> float:
-        return errors - requests * (self.limit if self._status >= 500 else self.client_limit)
+        return errors - requests * (self.limit if self.status >= 500 else self.client_limit)

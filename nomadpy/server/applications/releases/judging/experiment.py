@@ -1,5 +1,7 @@
 """Find the cause of a symptom by comparing the new instances with a control: an instance of the last good version."""
 
+from msgspec.structs import replace
+
 from nomadpy.models.stacks.observations import Observation
 from nomadpy.server.applications.releases.judging.comparison import Comparison
 from nomadpy.server.applications.releases.judging.symptoms import FAILING_S, Symptom
@@ -40,6 +42,9 @@ class Experiment:
         if self._since_s is None:
             self._since_s = now_s
             return  # Its requests are from before the controls served.
+        if self.symptom.is_server_error:
+            tallies = (replace(t, errors={}) if t.status < 500 else t for t in observation.tallies)
+            observation = replace(observation, tallies=tuple(tallies))
         self._check_pages(observation, now_s)
         patience_s = self._compare(observation, now_s)
         self._follow_path(observation)

@@ -45,6 +45,8 @@ class Symptom(NamedTuple):
     """It began before the release, so only an experiment can show that the release keeps it going."""
     subject: str | None = None
     """The path that it is about, even if some of its requests succeed."""
+    is_server_error: bool = False
+    """It consists mostly of server errors, so a path's usual client errors say nothing about it."""
 
 
 class Symptoms:
@@ -133,7 +135,12 @@ class Symptoms:
                 text = f"{run.errors} of the last {run.requests} requests {target} failed"
                 broken = path if run.is_total else None
                 yield Symptom(
-                    text, is_lasting, broken, is_older=path in self._outages, subject=path
+                    text,
+                    is_lasting,
+                    broken,
+                    is_older=path in self._outages,
+                    subject=path,
+                    is_server_error=run.status >= 500,
                 )
 
 
