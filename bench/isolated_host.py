@@ -54,7 +54,13 @@ def _command(module: str, *arguments: str) -> list[str]:
 
 
 def _environment() -> dict[str, str]:
-    return {"PATH": os.environ["PATH"], "HOME": "/run", "AWS_EC2_METADATA_DISABLED": "true"}
+    return {
+        "PATH": os.environ["PATH"],
+        "HOME": "/run",
+        "AWS_EC2_METADATA_DISABLED": "true",
+        # Without a terminal, `up` would also wait for its release's verdict.
+        "NOMADPY_MONITOR": "false",
+    }
 
 
 def is_inside() -> bool:

@@ -130,7 +130,7 @@ def _updates(image: str, rounds: int) -> Results:
         for number in range(rounds + 1):
             Path("version").write_text(str(time.time_ns()))
             started = time.monotonic()
-            _run(nomadpy(), "up")
+            _run(nomadpy(), "up", "-monitor=false")
             if number:
                 yield "up after a change", time.monotonic() - started
     finally:
