@@ -250,9 +250,12 @@ class Remove(ClusterOperation[RemoveOptions]):
     def _departure(self, host: HostFacts, roles: Sequence[Member]) -> RemovePlan:
         client, node_id = self.client, host.agent.node_id
         volumes = _volumes(client, node_id) if node_id else []
-        containers = _containers_with_data(client, node_id) if node_id else []
+        nodes = list_nodes(client)
+        # An interrupted removal may have purged the node already.
+        is_registered = any(node.id == node_id for node in nodes)
+        containers = _containers_with_data(client, node_id) if is_registered else []
         cluster = Surroundings(
-            expected_servers(client), list_nodes(client), volumes, serves_sites(client), containers
+            expected_servers(client), nodes, volumes, serves_sites(client), containers
         )
         return make_plan(self.options, host, roles, cluster)
 
