@@ -30,6 +30,12 @@ def test_the_line_in_the_error_accepts_the_fields_and_keeps_earlier_ones():
     assert kinds.count("accepted") == 2
 
 
+@pytest.mark.parametrize("volumes", ["{data: }", "{data: {}}", "{data: , logs: {name: x}}"])
+def test_a_volume_that_no_service_uses_stops_nothing(volumes):
+    report = imported("compose", f"services: {{a: {{image: i}}}}\nvolumes: {volumes}").report
+    assert not any(row.stops for row in report)
+
+
 def test_a_name_accepts_one_field_and_a_key_accepts_it_everywhere():
     report = imported(
         "compose", "services: {a: {image: i, pid: host}, b: {image: i, pid: host}}"

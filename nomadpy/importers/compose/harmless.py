@@ -61,6 +61,10 @@ def account_for_harmless(project: Project) -> None:
         for definition in project.root[section].children():
             if definition.value and not any(part.read or part.asked for part in definition.walk()):
                 definition.omit("no active service uses it")
+        # An empty definition, such as `data:`, is reported only through its section.
+        definitions = list(project.root[section].children())
+        if definitions and not any(part.value or part.read or part.asked for part in definitions):
+            project.root[section].omit("no active service uses them")
     for document in project.inputs.reported:
         _ignore_extensions(document)
 
