@@ -61,7 +61,7 @@ class Experiment:
             or (is_attributable and old_errors >= _SHARED_ERRORS)
             or self._errors == self._requests >= _TELLING_ERRORS
         )
-        # The next experiment would start over, so a promising one gets longer than a first instance.
+        # While the control seems to do better, wait twice as long as a trial does, because a retry starts from zero.
         is_due = (
             now_s - self._since_s >= max(_EXPERIMENT_S, 2 * patience_s) and not self._pages_since_s
         )

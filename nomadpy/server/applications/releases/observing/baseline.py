@@ -35,12 +35,14 @@ _BASELINE_S = 300
 _MAX_PATHS = 50
 _RATIO_REQUESTS = 50
 _OUTAGE_REQUESTS = 5
-_LUCK = 0.002
+_RECOVERY_CHANCE = 0.002
+"""Errors have ended if the successes since then are less likely than this to be chance."""
 _LATEST_REQUESTS = 3
 """This many of a path's last requests show whether it works or fails."""
 _MIN_SUCCESSES = 5
-_USUAL_REQUESTS = 10
-"""A path is flaky if more than two of its last requests, up to this many, got a server error."""
+_RECENT_REQUESTS = 10
+_MAX_RECENT_ERRORS = 2
+"""A path with more server errors than this in its last _RECENT_REQUESTS is flaky."""
 
 
 async def with_baseline(
@@ -96,12 +98,13 @@ def _works(requests: Sequence[LoggedRequest]) -> bool:
     successes = [request.status < 400 for request in requests]
     if sum(successes[-_LATEST_REQUESTS:]) == _LATEST_REQUESTS:
         return True
-    is_flaky = sum(request.failed for request in requests[-_USUAL_REQUESTS:]) > 2
+    recent_errors = sum(request.failed for request in requests[-_RECENT_REQUESTS:])
+    is_flaky = recent_errors > _MAX_RECENT_ERRORS
     return sum(successes) >= _MIN_SUCCESSES and statistics.fmean(successes) > 0.5 and not is_flaky
 
 
 def _usual_ratio(errors: Sequence[bool]) -> float:
-    """Return the share of errors, apart from long runs of them. Trouble that has ended must not make errors look usual."""
+    """Return the share of errors, apart from long runs of them. Errors that have stopped must not raise the limit."""
     runs = (list(run) for _, run in itertools.groupby(errors))
     usual = [each for run in runs if not (run[0] and len(run) >= _OUTAGE_REQUESTS) for each in run]
     if _have_ended(usual):
@@ -110,11 +113,11 @@ def _usual_ratio(errors: Sequence[bool]) -> float:
 
 
 def _have_ended(errors: Sequence[bool]) -> bool:
-    """Whether the successes since the last error are too many to be luck, at the rate of errors just before them."""
+    """Whether the successes since the last error are too many to be chance, at the rate of errors just before them."""
     successes = len(list(itertools.takewhile(operator.not_, reversed(errors))))
     before = errors[: len(errors) - successes][-_RATIO_REQUESTS:]
     # One more success keeps a short history from suggesting that every request fails.
-    return (1 - statistics.fmean([*before, False])) ** successes < _LUCK
+    return (1 - statistics.fmean([*before, False])) ** successes < _RECOVERY_CHANCE
 
 
 def representative(
